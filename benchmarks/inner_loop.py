@@ -24,7 +24,7 @@ import hostd
 app = hostd.App("edited")
 
 @app.function()
-@hostd.wsgi_app(label="edited")
+@hostd.wsgi_app(label="edited", requires_proxy_auth=False)
 def site():
     def answer(environ, start_response):
         start_response("200 OK", [])

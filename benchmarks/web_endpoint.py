@@ -44,7 +44,7 @@ async def site(scope, receive, send):
 
 @app.function(min_containers=1, max_containers=1)
 @hostd.concurrent(max_inputs=100)
-@hostd.asgi_app()
+@hostd.asgi_app(requires_proxy_auth=False)
 def serve():
     return site
 """

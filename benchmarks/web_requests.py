@@ -2,6 +2,7 @@
 
 The figures that end in ``cpu`` are the processor time of the daemon and all that it has started,
 with 16 clients. The others are the time that a single client waits.
+The endpoint has the default access, and each request brings a user's token.
 
 ``against_release`` runs this file in the last release's tree too, so it uses only what that has.
 """
@@ -51,7 +52,8 @@ def serve():
 class Endpoint:
     """A deployed app and its daemon."""
 
-    def __init__(self, url: str, context: ssl.SSLContext | None, pid: int) -> None:
+    def __init__(self, url: str, context: ssl.SSLContext | None, pid: int, token: str) -> None:
+        self._headers = {"Authorization": f"Bearer {token}"}
         self._url = url
         self._context = context
         self._daemon = psutil.Process(pid)
@@ -67,7 +69,7 @@ class Endpoint:
         """Return the mean time of a request, without the handshakes."""
         clients, clock = (CLIENTS, self._spent_s) if of_processor else (1, time.perf_counter)
         connector = aiohttp.TCPConnector(ssl=self._context or True)
-        async with aiohttp.ClientSession(connector=connector) as session:
+        async with aiohttp.ClientSession(connector=connector, headers=self._headers) as session:
 
             async def ask(count: int) -> None:
                 for _ in range(count):
@@ -97,7 +99,10 @@ def endpoint(*, with_tls: bool) -> Iterator[Endpoint]:
                 context = ssl.create_default_context(cafile=data_dir / "pki/ca.crt")
             assert daemon.process is not None
             url = f"{'https' if with_tls else 'http'}://127.0.0.1:{port}/web/small/"
-            yield Endpoint(url, context, daemon.process.pid)
+            ask = daemon.client().request
+            ask("POST", "/api/v1/users", {"name": "olga", "role": "operator"})
+            token = ask("POST", "/api/v1/tokens", {"user": "olga"})["token"]
+            yield Endpoint(url, context, daemon.process.pid, token)
 
 
 def main() -> None:

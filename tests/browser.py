@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from importlib.resources import files
 from pathlib import Path
@@ -26,13 +26,13 @@ def chromium() -> str:
 
 
 @contextmanager
-def open_browser(wrapper: Path | None = None) -> Iterator[Browser]:
+def open_browser(wrapper: Path | None = None, flags: Sequence[str] = ()) -> Iterator[Browser]:
     """Chromium; ``wrapper`` is a program that starts it elsewhere, such as in a network namespace."""
     path = chromium()
     expect.set_options(timeout=TIMEOUT_MS)
     with sync_playwright() as playwright:
-        flags = ["--no-sandbox"] if os.geteuid() == 0 else []
-        made = playwright.chromium.launch(executable_path=wrapper or path, args=flags)
+        args = [*flags, "--no-sandbox"] if os.geteuid() == 0 else list(flags)
+        made = playwright.chromium.launch(executable_path=wrapper or path, args=args)
         try:
             yield made
         finally:

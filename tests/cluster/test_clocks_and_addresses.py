@@ -20,7 +20,7 @@ import hostd
 app = hostd.App("greeter")
 
 @app.function()
-@hostd.wsgi_app()
+@hostd.wsgi_app(requires_proxy_auth=False)
 def web():
     def answer(environ, start):
         start("200 OK", [])

@@ -420,7 +420,7 @@ SERVED = """
 import hostd
 app = hostd.App("served")
 @app.function()
-@hostd.wsgi_app(label="served")
+@hostd.wsgi_app(label="served", requires_proxy_auth=False)
 def site():
     return lambda environ, begin: begin("200 OK", []) and [b"%s"]
 """

@@ -55,7 +55,7 @@ async def count(scope, receive, send):
 @hostd.asgi_app(label="count", requires_proxy_auth=True)
 def stream(): return count
 @app.function(cpu=0.1)
-@hostd.asgi_app(label="rare", rate_limit=0.01)
+@hostd.asgi_app(label="rare", rate_limit=0.01, requires_proxy_auth=False)
 def rare(): return count
 """
 

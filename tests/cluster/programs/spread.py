@@ -9,7 +9,7 @@ image = hostd.Image.debian_slim()
 
 
 @app.function(image=image, cpu=1)
-@hostd.asgi_app(label="where")
+@hostd.asgi_app(label="where", requires_proxy_auth=False)
 def where():
     async def answer(scope, receive, send):
         if scope["type"] == "http":

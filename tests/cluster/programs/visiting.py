@@ -40,6 +40,6 @@ def forward() -> str:
 
 
 @app.function(labels=THERE, secrets=[hostd.Secret.from_dict({"WORD": "sealed"})])
-@hostd.wsgi_app(label="visiting")
+@hostd.wsgi_app(label="visiting", requires_proxy_auth=False)
 def site():
     return lambda environ, begin: begin("200 OK", []) and [os.environ["WORD"].encode()]

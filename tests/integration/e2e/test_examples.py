@@ -93,7 +93,7 @@ def test_the_service_answers_until_ctrl_c(daemon):
             url = run.stdout.readline().strip()
             with urllib.request.urlopen(f"{url}items/3?q=x", timeout=DEADLINE_S) as answer:
                 assert json.load(answer) == {"item": 3, "q": "x"}
-            greet = url.replace("-service-", "-greet-")
+            greet = run.stdout.readline().strip()
             with urllib.request.urlopen(f"{greet}?name=ada", timeout=DEADLINE_S) as answer:
                 assert json.load(answer) == "hello ada"
         finally:

@@ -19,7 +19,7 @@ import os, time, hostd
 app = hostd.App("shaky")
 def deep_helper(): return 1 / 0
 @app.function()
-@hostd.wsgi_app()
+@hostd.wsgi_app(requires_proxy_auth=False)
 def site(): return lambda environ, start_response: deep_helper()
 @app.function(schedule=hostd.Cron("0 3 1 1 *"))
 def nightly():

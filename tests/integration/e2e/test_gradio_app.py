@@ -17,7 +17,7 @@ image = hostd.Image.debian_slim().uv_pip_install("gradio").env({"GRADIO_ANALYTIC
 app = hostd.App("demo", image=image)
 @app.function(min_containers=2, max_containers=2)
 @hostd.concurrent(max_inputs=100, target_inputs=1)
-@hostd.asgi_app(label="demo")
+@hostd.asgi_app(label="demo", requires_proxy_auth=False)
 def page():
     import fastapi, gradio
     def answer(question, file):

@@ -91,7 +91,7 @@ def test_the_name_and_its_meanings_reach_every_place_where_the_program_runs(lapt
             time.sleep(600)
 
         @app.function()
-        @modal.wsgi_app()
+        @modal.wsgi_app(requires_proxy_auth=False)
         def site():
             def answer(environ, start):
                 start("200 OK", [])
@@ -189,7 +189,6 @@ def test_a_function_reaches_the_endpoints_of_its_environment_and_no_others(lapto
         @app.local_entrypoint()
         def main():
             other = modal.Function.from_name("reach", "site", environment_name="other").get_web_url()
-            assert urllib.request.urlopen(other, b"a").read() == b"a"
             print(ask.remote(""), ask.remote(other))
     """)  # fmt: skip
     laptop.sh("hostctl environment create other && hostctl deploy --modal --env other s.py")

@@ -42,7 +42,7 @@ def root():
 def yearly(): ...
 
 @app.function()
-@hostd.web_server(8000)
+@hostd.web_server(8000, requires_proxy_auth=False)
 def site():
     import subprocess
     subprocess.Popen(["python", "-m", "http.server", "8000"])

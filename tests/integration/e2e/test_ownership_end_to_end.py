@@ -14,7 +14,7 @@ import pytest
 
 import hostd
 from hostd.api.server import ROUTES
-from hostd.errors import PermissionDeniedError
+from hostd.errors import AlreadyExistsError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.sdk.client import Client
 from hostd.sdk.websocket import TEXT
@@ -287,7 +287,7 @@ def test_her_apps_name_and_address_are_not_taken_over(people, hers):
     with pytest.raises(PermissionDeniedError, match=r"app hers \S+ belongs to ada"):
         people.bob.ask("POST", "/deployments", {"name": "hers", "functions": [spec]})
     site = {**spec, "web": {"kind": "server", "port": 80, "label": "hers"}}
-    with pytest.raises(PermissionDeniedError, match="web endpoint hers belongs to ada"):
+    with pytest.raises(AlreadyExistsError, match="web endpoint hers belongs to ada"):
         people.bob.ask("POST", "/deployments", {"name": "his", "functions": [site]})
 
 

@@ -27,7 +27,7 @@ class Chat:
     def load(self): open({weights!r}).close()
     @hostd.method()
     def version(self): return {version!r}
-    @hostd.wsgi_app(label="chat")
+    @hostd.wsgi_app(label="chat", requires_proxy_auth=False)
     def web(self):
         def answer(environ, start):
             start("200 OK", [])

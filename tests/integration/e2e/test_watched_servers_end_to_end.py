@@ -43,7 +43,7 @@ http.server.ThreadingHTTPServer(("0.0.0.0", 8000), Handler).serve_forever()
 FUNCTION = """
 @app.function(max_containers=1, startup_timeout=600)
 @hostd.concurrent(max_inputs=8)
-@hostd.web_server(8000, label="watched", startup_timeout={timeout}, health_path={path!r})
+@hostd.web_server(8000, label="watched", startup_timeout={timeout}, health_path={path!r}, requires_proxy_auth=False)
 def serve():
     subprocess.Popen(["python3", "-c", SERVER, {version!r}])
 """

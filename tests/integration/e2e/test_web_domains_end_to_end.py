@@ -24,7 +24,7 @@ import hostd
 app = hostd.App("shop")
 
 @app.function()
-@hostd.wsgi_app(custom_domains=["Public.lab.test", "inside.lab.test"])
+@hostd.wsgi_app(custom_domains=["Public.lab.test", "inside.lab.test"], requires_proxy_auth=False)
 def site():
     def page(environ, start_response):
         start_response("200 OK", [])

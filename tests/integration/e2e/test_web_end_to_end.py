@@ -107,7 +107,7 @@ def test_guarded_endpoints_want_a_token_and_do_not_pass_it_on(urls, daemon):
 @pytest.mark.parametrize("name", ["guarded", "asgi"])
 def test_an_app_sees_its_own_bearer_tokens_and_none_of_the_cluster(urls, daemon, name):
     ask = daemon.client().request
-    ask("POST", "/api/v1/users", {"name": "web"})
+    ask("POST", "/api/v1/users", {"name": "web", "role": "operator"})
     of_user = ask("POST", "/api/v1/tokens", {"user": "web"})["token"]
     of_host = (daemon.data_dir / "api-token").read_text().strip()
     proxy = ask("POST", "/api/v1/proxy-tokens", {})
@@ -244,7 +244,7 @@ import hostd
 app = hostd.App("lacking")
 
 @app.function()
-@hostd.fastapi_endpoint()
+@hostd.fastapi_endpoint(requires_proxy_auth=False)
 def hello():
     return "hi"
 """
@@ -301,7 +301,7 @@ def test_a_session_stays_with_its_container_while_that_has_room_and_lives(daemon
     app = hostd.App("sticky")
 
     @app.function(serialized=True, min_containers=2, max_containers=2)
-    @hostd.wsgi_app()
+    @hostd.wsgi_app(requires_proxy_auth=False)
     def where():
         def answer(environ, start_response):
             start_response("200 OK", [])

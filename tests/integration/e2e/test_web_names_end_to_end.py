@@ -14,7 +14,7 @@ import hostd
 app = hostd.App("greeter")
 
 @app.function()
-@hostd.asgi_app(label="greeter")
+@hostd.asgi_app(label="greeter", requires_proxy_auth=False)
 def site():
     async def answer(scope, receive, send):
         if scope["type"] == "http":

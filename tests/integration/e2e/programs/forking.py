@@ -57,7 +57,7 @@ class Model:
 
 
 @app.function(enable_memory_snapshot=True)
-@hostd.wsgi_app()
+@hostd.wsgi_app(requires_proxy_auth=False)
 def web():
     def answer(environ, start):
         start("200 OK", [])

@@ -84,13 +84,13 @@ async def converse(scope, receive, send):
 
 
 @app.function()
-@hostd.asgi_app()
+@hostd.asgi_app(requires_proxy_auth=False)
 def asgi():
     return site
 
 
 @app.function()
-@hostd.wsgi_app(label="old-school")
+@hostd.wsgi_app(label="old-school", requires_proxy_auth=False)
 def wsgi():
     def page(environ, start_response):
         if environ["PATH_INFO"] == "/fails":
@@ -104,7 +104,7 @@ def wsgi():
 
 
 @app.function(block_network=True)
-@hostd.web_server(8000, startup_timeout=20)
+@hostd.web_server(8000, startup_timeout=20, requires_proxy_auth=False)
 def own():
     subprocess.Popen(
         ["python3", "-m", "http.server", "8000", "--bind", "127.0.0.1", "--directory", "/etc"]
@@ -112,19 +112,19 @@ def own():
 
 
 @app.function()
-@hostd.web_server(9000, startup_timeout=0.5)
+@hostd.web_server(9000, startup_timeout=0.5, requires_proxy_auth=False)
 def silent():
     time.sleep(0)
 
 
 @app.function()
-@hostd.asgi_app(requires_proxy_auth=True)
+@hostd.asgi_app()
 def guarded():
     return site
 
 
 @app.function()
-@hostd.asgi_app(rate_limit=0.001)
+@hostd.asgi_app(rate_limit=0.001, requires_proxy_auth=False)
 def rare():
     return site
 
@@ -140,7 +140,7 @@ def tunnelled(text: str):
 
 
 @app.function(timeout=1)
-@hostd.asgi_app()
+@hostd.asgi_app(requires_proxy_auth=False)
 def never():
     return site
 
@@ -151,7 +151,7 @@ class Model:
     def load(self):
         self.word = "loaded"
 
-    @hostd.wsgi_app()
+    @hostd.wsgi_app(requires_proxy_auth=False)
     def web(self):
         def page(environ, start_response):
             start_response("200 OK", [])

@@ -82,7 +82,7 @@ class Model:
         await asyncio.to_thread(wait_for, "open")
         return ME
 
-    @hostd.wsgi_app(label="model")
+    @hostd.wsgi_app(label="model", requires_proxy_auth=False)
     def web(self):
         def answer(environ, start_response):
             start_response("200 OK", [])
