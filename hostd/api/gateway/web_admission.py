@@ -170,9 +170,10 @@ class WebAdmission:
             return plain(403, "a service worker needs an endpoint with a host name of its own")
         shown = None
         if endpoint.spec.requires_proxy_auth:
-            shown = await self._let_in(head, place)
-            if isinstance(shown, Answered):
-                return shown
+            decision = await self._let_in(head, place)
+            if isinstance(decision, Answered):
+                return decision
+            shown = decision
         if endpoint.pool.queued >= WAITING_MAX:
             raise ResourceExhaustedError(f"{WAITING_MAX} requests wait for {endpoint.name} already")
         if (rate := endpoint.spec.rate_limit) is not None and not head.is_repeat:
