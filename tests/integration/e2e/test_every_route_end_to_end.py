@@ -41,6 +41,7 @@ HERS_WITHOUT_RULE = (
     *("POST /work/{id}/stop", "POST /containers/{id}/stop", "POST /sharing/{id}", "GET /logs/{id}"),
     *("GET /jobs/{id}/results", "GET /jobs/{id}/results.csv", "GET /calls/{id}/result"),
     *("GET /deployments/{environment}/{name}", "POST /call/{environment}/{app}/{function}"),
+    "POST /endpoints/{label}/links",
 )
 """The handlers of these routes refuse a colleague by themselves."""
 ADMINS_OWN = ("/users", "/cluster/policy", "/cluster/settings")
