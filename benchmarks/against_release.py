@@ -40,6 +40,8 @@ STARTS = (
     "sandbox_exec",
     "sandbox_cpu",
     "command_cpu",
+    "log_cpu",
+    "log_with_secret_cpu",
     "submit_to_running",
     "submit_and_wait",
     "job_with_volume",

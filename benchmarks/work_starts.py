@@ -1,7 +1,8 @@
 """The start of a sandbox, a command in it, a job's start, a cached build, and an array.
 
 The figures that end in ``cpu`` are the processor time of the daemon's own process, with all its
-threads, for one sandbox from its start to its end and for one command whose output is read.
+threads, for one sandbox from its start to its end and for one command whose output is read,
+and for a job that prints 20,000 lines, without and with a secret that is searched for in them.
 
 ``against_release`` runs this file in the last release's tree too, so it uses only what that has.
 """
@@ -24,6 +25,13 @@ SHORT_JOB = ("submit", "--wait", "--no-files", "true")
 VOLUME_JOB = ("submit", "--wait", "--no-files", "--volume", "starts:/v")
 ARRAY = (*VOLUME_JOB, "--array", "1-20", "sh", "-c", "echo $(date +%N) >/v/$HOSTD_ARRAY_INDEX")
 """Each task writes a file, so the next ones start while it is being committed."""
+LINES = "seq -f 'step %g of the run at https://tracker.example/runs: loss 0.25, lr 3e-4' 20000"
+LOGGING_JOB = ("-q", "submit", "--wait", "--no-files")
+SECRET = (
+    "TRACKER_KEY=3f9a61c07be24d58a1c6",
+    "DATABASE=postgres://lab:p%40ss-w0rd-17@db",
+    "DEBUG=1",
+)
 SOURCE_FILES = 100
 SANDBOXES, COMMANDS = 5, 20
 """One measurement of processor time is the mean of so many."""
@@ -77,6 +85,7 @@ def main() -> None:
         project = Path(directory, "project")
         write_project(project)
         process.hostctl("volume", "create", "starts", check=True)
+        process.hostctl("secret", "create", "starts", *SECRET, check=True)
 
         assert process.process is not None
         pid = process.process.pid
@@ -84,11 +93,16 @@ def main() -> None:
         def command_s(*words: str) -> float:
             return timed(lambda: process.hostctl(*words, check=True))
 
+        def log_cpu_s(*options: str) -> float:
+            return cpu_s(pid, lambda: command_s(*LOGGING_JOB, *options, LINES), 1)
+
         measures: dict[str, Callable[[], float]] = {
             "sandbox_start": lambda: sandbox_start_s(image),
             "sandbox_exec": lambda: timed(lambda: sandbox.exec("true").wait()),
             "sandbox_cpu": lambda: cpu_s(pid, lambda: sandbox_start_s(image), SANDBOXES),
             "command_cpu": lambda: cpu_s(pid, lambda: run_command(sandbox), COMMANDS),
+            "log_cpu": log_cpu_s,
+            "log_with_secret_cpu": lambda: log_cpu_s("--secret", "starts"),
             "submit_to_running": Hostd(process, directory).to_running,
             "submit_and_wait": lambda: command_s(*SHORT_JOB),
             "job_with_volume": lambda: command_s(*VOLUME_JOB, "true"),

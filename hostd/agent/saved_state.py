@@ -25,7 +25,7 @@ from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.notes import read_note, read_notes, write_note
 from hostd.runtime.patience import boot_id
-from hostd.runtime.shim import HELD_CONTAINERS, HELD_FOR_HOST, Shim
+from hostd.runtime.shim import HELD_CONTAINERS, HELD_FOR_HOST, HELD_SECRETS, Shim
 
 log = get_logger(__name__)
 
@@ -91,6 +91,8 @@ class SavedStates:
     def remove(self, container_id: str) -> None:
         """Forget a container whose end is dealt with."""
         (self._directory / container_id).unlink(missing_ok=True)
+        if HELD_SECRETS + container_id in self._shim.found:  # Nobody has adopted it.
+            self._shim.forget(HELD_SECRETS + container_id)
 
     def find(self, formats: Mapping[AllocationKind, type[SavedContainer]]) -> list[SavedContainer]:
         """Return what an earlier daemon has saved. Blocks, and must precede ``Runtime.start``."""
@@ -111,5 +113,8 @@ class SavedStates:
     def drop_unclaimed(self, container_ids: frozenset[str] = frozenset()) -> None:
         """Let the shim drop what an earlier daemon left of all containers but these."""
         for name in list(self._shim.found):
+            is_secrets = name.startswith(HELD_SECRETS)
+            if is_secrets and (self._directory / name.removeprefix(HELD_SECRETS)).exists():
+                continue  # Its container may be adopted later.
             if name.partition("/")[0] not in container_ids and not name.startswith(HELD_FOR_HOST):
                 self._shim.forget(name)

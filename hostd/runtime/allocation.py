@@ -376,6 +376,8 @@ class Allocation:
             attached = await self._attach(setup, root, access, workload)
             workload.on_attached(root)
             spec = await workload.make_spec(root, attached)
+            if attached.env:
+                spec = replace(spec, secrets={**spec.secrets, **attached.env})
             if attached.account is not None:
                 spec = await finish_in_thread(partial(as_account, spec, attached.account))
             if meeting is not None:

@@ -31,6 +31,7 @@ from hostd.model import ContainerProcess
 from hostd.runtime import sweep
 from hostd.runtime.cgroup import Cgroup
 from hostd.runtime.exec_process import KILL_TIMEOUT_S, ExecProcess, LastingProcess, read_pid
+from hostd.runtime.logs.mask import Mask
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.oci.apparmor import AppArmor
 from hostd.runtime.oci.bundle import HostLimits, add_apparmor_profile, process_object
@@ -115,6 +116,8 @@ class Container:
         self._cgroup = made.cgroup
         self.user = made.user
         self._output = made.output
+        self.mask = made.output.mask if made.output is not None else Mask(spec.secrets)
+        """It hides the container's secrets in text that does not come through its output."""
         self._on_deleted = on_deleted
         self._started = is_started
         self._gone = False

@@ -44,6 +44,8 @@ from hostd.runtime.cgroup import Cgroup, CgroupTree, leave_visible_root
 from hostd.runtime.container import Container, Host, Made
 from hostd.runtime.finishing import finish
 from hostd.runtime.host_share import check_desktop, containers_limit_bytes
+from hostd.runtime.logs.held_secrets import held_secrets, hold_secrets
+from hostd.runtime.logs.mask import Mask
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
 from hostd.runtime.network.inner_ports import connect_inside
@@ -72,7 +74,7 @@ from hostd.runtime.oci.oci import (
 )
 from hostd.runtime.oci.pty import console_socket
 from hostd.runtime.orphans import OrphanReaper
-from hostd.runtime.shim import HELD_CONTAINERS, Shim
+from hostd.runtime.shim import HELD_CONTAINERS, HELD_SECRETS, Shim
 from hostd.runtime.spawn import Process, Stdio, adopt_orphans
 from hostd.runtime.spec import BindMount, ContainerSpec, Isolation, OutputSink, Silence
 
@@ -445,6 +447,8 @@ class Runtime:
             self._failed += 1
             self._ids.discard(spec.id)
             raise
+        if spec.secrets and spec.outlives:
+            hold_secrets(self.shim, spec.id, spec.secrets)
         self._register(container)
         self._created += 1
         return container
@@ -493,6 +497,7 @@ class Runtime:
         host = self._ready()
         if spec is not None and spec.isolation == "gvisor" and await self.has_gvisor():
             host = self._gvisor_host or host
+        secrets = held_secrets(self.shim, kept.id)
         try:
             found, made = made_before(
                 kept,
@@ -504,6 +509,7 @@ class Runtime:
                     directory=directory,
                     is_adopted=True,
                     logged_until_us=logged_until_us,
+                    mask=Mask(secrets),
                 ),
             )
         except OSError as error:
@@ -512,9 +518,8 @@ class Runtime:
             raise ConflictError(f"container {kept.id} ended while hostd was away") from error
         made.cgroup.thaw()  # The daemon may have gone in the middle of a snapshot.
         self._keep_memory_for_system(made.cgroup)
-        container = Container(
-            spec or found, made, host=host, on_deleted=self._forget, is_started=True
-        )
+        spec = replace(spec or found, secrets=secrets)
+        container = Container(spec, made, host=host, on_deleted=self._forget, is_started=True)
         self._register(container)
         if self._is_paused:
             container.pause_output()
@@ -597,6 +602,7 @@ class Runtime:
             clock=self._clock,
             bytes_max=self._config.log_bytes_max,
             directory=host.places.bundles / spec.id if spec.outlives else None,
+            mask=Mask(spec.secrets),
         )
         stdin = _stdin(spec.stdin)
         try:
@@ -790,6 +796,7 @@ class Runtime:
 
     async def _abandon(self, container_id: str, host: Host, namespace: NetworkNamespace) -> None:
         self.shim.drop(HELD_CONTAINERS + container_id)
+        self.shim.drop(HELD_SECRETS + container_id)
         loop = asyncio.get_running_loop()
         gone = await loop.run_in_executor(
             self._executor, sweep.remove_unfinished, host.places, container_id
@@ -806,6 +813,8 @@ class Runtime:
     def _forget(self, container: Container) -> None:
         if container.spec.is_held:
             self.shim.drop(HELD_CONTAINERS + container.id)
+        if container.spec.secrets:
+            self.shim.drop(HELD_SECRETS + container.id)
         self._containers.pop(container.id, None)
         self._ids.discard(container.id)
         namespace = self._namespaces.pop(container.id, None)

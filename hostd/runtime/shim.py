@@ -34,6 +34,8 @@ HIDING = ("unshare", "-m", "--propagation=slave", "sh", "-c", _HIDE)
 """``shim_program.hiding`` as a command. The path and the program follow."""
 HELD_CONTAINERS = "container/"
 """With its id, the name of a container that has ``ContainerSpec.is_held``."""
+HELD_SECRETS = "secrets/"
+"""With its id, the name of the secrets that are hidden in a container's output."""
 HELD_FOR_HOST = "host/"
 """Begins the name of what belongs to no container, and is taken over by the part that held it."""
 

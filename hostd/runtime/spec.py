@@ -90,6 +90,7 @@ class ContainerSpec:
         args: the program and its arguments; found through PATH in the container.
         env: the whole environment; PATH, HOME and TERM are added when absent.
         sized_env: the part of ``env`` that hostd has derived from its cores and GPUs.
+        secrets: the variables whose values are hidden in its output.
         cwd: absolute; made when absent.
         init_cwd: of the first process, if ``cwd`` is for ``Container.exec`` only.
         user: ``name`` or ``uid``, optionally ``:group``; names are looked up in the rootfs.
@@ -149,6 +150,7 @@ class ContainerSpec:
     args: Sequence[str]
     env: Mapping[str, str] = field(default_factory=dict)
     sized_env: Mapping[str, str] | None = None
+    secrets: Mapping[str, str] = field(default_factory=dict)
     cwd: str = "/"
     init_cwd: str = ""
     user: str = ""

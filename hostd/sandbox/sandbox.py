@@ -195,7 +195,8 @@ class Sandbox(InteractiveAttempt):
         """Copy the output of the sandbox's own command to its log."""
         assert self.container is not None, self.id
         bytes_max = self._parts.config.runtime.log_bytes_max
-        recorder = Recorder(self.log, clock=self._parts.clock, bytes_max=bytes_max)
+        mask = self.container.mask
+        recorder = Recorder(self.log, clock=self._parts.clock, bytes_max=bytes_max, mask=mask)
         recorder.keep_in(
             self.container.bundle, "main-", logged_until_us=self.log.inherited_until_us
         )

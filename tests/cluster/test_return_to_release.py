@@ -114,7 +114,8 @@ def test_two_hosts_return_with_the_files_that_were_purged_after_the_upgrade(old_
         assert "lost" not in lab.ctl("volume", "list")
         lab.ctl("volume", "get", "before", "/file", "back")
         assert (lab.work / "back").read_bytes() == before
-        assert lab.job(1, "cat /runs/steps; echo $KEY", *mounts).split() == ["old", "new", "sesame"]
+        said = lab.job(1, "cat /runs/steps; echo $KEY | tr a-z A-Z", *mounts)
+        assert said.split() == ["old", "new", "SESAME"]
         assert lab.job(2, "echo ran", "--wait") == "ran\n"
         lab.wait_for_copies()
 

@@ -411,6 +411,7 @@ class FunctionContainer(Workload):
     def on_created(self, container: Container) -> None:
         """Signals can reach the container."""
         self._container = container
+        self._link.mask = container.mask
 
     async def run(self, container: Container) -> None:
         """Listen for the runner, and let it boot."""

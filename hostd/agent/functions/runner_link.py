@@ -21,6 +21,7 @@ import msgspec
 
 from hostd import errors
 from hostd.agent.functions.events import DECLINED, GPU_BROKEN
+from hostd.agent.functions.masked_errors import masked
 from hostd.agent.functions.runner_frames import Frame, FrameDecoder, ProtocolViolation
 from hostd.agent.functions.shared_memory import Mailbox, SharedMemory
 from hostd.clock import Clock
@@ -28,6 +29,7 @@ from hostd.errors import PayloadTooLargeError, ResourceExhaustedError, to_proble
 from hostd.model import PAYLOAD_BYTES_MAX, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
 from hostd.runner.shared import is_reference
+from hostd.runtime.logs.mask import Mask
 
 GATHERED_BYTES_MAX = 4_096
 INPUTS_MAX = wire.CANCEL_SLOTS
@@ -162,6 +164,8 @@ class RunnerLink(asyncio.BufferedProtocol):
             held: what the runner got from an earlier daemon; None: it is a new one.
             memory: where large payloads need not be sent.
         """
+        self.mask = Mask()
+        """It hides the container's secrets in the errors that the runner reports."""
         self._memory = memory
         self._events = events
         self._clock = clock
@@ -328,6 +332,7 @@ class RunnerLink(asyncio.BufferedProtocol):
             self._events.link_closed(violation)
 
     def _receive(self, frame: Frame) -> None:
+        frame = masked(frame, self.mask)
         if self._expects == 0:
             self._receive_output(frame)
         elif frame.kind == self._expects == wire.HELLO:

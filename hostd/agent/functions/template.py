@@ -185,7 +185,8 @@ class Template(Workload):
             how = ended.result().describe() if ended in done else "wrote more than ephemeral_disk"
             raise ContainerStartError(f"its process {how}")
         if not (answer := said.result()).startswith(wire.DONE):
-            raise ContainerStartError(answer[: wire.REASON_BYTES_MAX].decode(errors="replace"))
+            reason = self.container.mask.hide(answer, end=wire.REASON_BYTES_MAX)
+            raise ContainerStartError(reason.decode(errors="replace"))
         return answer[len(wire.DONE) :]
 
     async def _talk(self) -> bytes:

@@ -19,6 +19,7 @@ from collections import deque
 from pathlib import Path
 
 from hostd.clock import Clock
+from hostd.runtime.logs.mask import CONTEXT_BYTES, Mask
 from hostd.runtime.logs.pacing import FULL_SINK_REST_S, STEP_LINES, Pace, fullness_of
 from hostd.runtime.spec import OutputSink
 
@@ -46,33 +47,55 @@ that are being handed on begin and end; and the time of the first of those lines
 
 
 class LineSplitter:
-    """Cuts a byte stream into lines of at most ``LINE_BYTES_MAX``. Pure."""
+    """Cuts a byte stream into lines of at most ``LINE_BYTES_MAX``, and masks them. Pure.
 
-    def __init__(self) -> None:
+    All that is stored or shown of a container's output passes here, so nothing else masks it.
+    """
+
+    def __init__(self, mask: Mask | None = None) -> None:
+        self._mask = mask or Mask()
         self._partial = b""
+        self._before = b""
+        """The last bytes that were handed on of the line that has no end yet. A secret that began
+        there is still recognised, so that its rest is hidden."""
         self._is_redrawn = False
         """An earlier state of the line that has no end yet was handed on."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Take more bytes; return the lines that are complete now."""
-        parts = (self._partial + data).split(b"\n")
-        self._partial = parts.pop()
+        self._partial += data
+        parts = self._take(self._partial.rfind(b"\n") + 1).split(b"\n")[:-1]
         if parts and self._is_redrawn:
             self._is_redrawn = False
             parts[:1] = _last_state(parts[0])
         lines = [piece for line in parts for piece in _pieces(line)]
         while len(self._partial) >= LINE_BYTES_MAX:
-            lines.append(self._partial[:LINE_BYTES_MAX])
-            self._partial = self._partial[LINE_BYTES_MAX:]
+            open_end = self._mask.open_end(self._partial[:LINE_BYTES_MAX])
+            lines += _pieces(self._take(LINE_BYTES_MAX - open_end))
         return lines
 
-    def flush(self) -> list[bytes]:
-        """What came after the last newline, if anything did."""
-        rest, self._partial = self._partial, b""
+    def flush(self, *, is_last: bool = False) -> list[bytes]:
+        """What came after the last newline, unless more may come and it ends within a secret."""
+        if not is_last and self._ends_within_secret():
+            return []
+        rest = self._take(len(self._partial))
         if self._is_redrawn:
             self._is_redrawn = False
             return _last_state(rest)
-        return [rest] if rest else []
+        return _pieces(rest) if rest else []
+
+    def _ends_within_secret(self) -> bool:
+        return bool(self._partial) and self._mask.open_end(self._before + self._partial) > 0
+
+    def _take(self, count: int) -> bytes:
+        """Remove the first bytes of ``partial``, and return them masked."""
+        if not count:
+            return b""
+        data, start = self._before + self._partial, len(self._before)
+        end = start + count
+        self._partial = data[end:]
+        self._before = data[max(end - CONTEXT_BYTES, 0) : end].rpartition(b"\n")[2]
+        return self._mask.hide(data, start, end)
 
     @property
     def partial(self) -> bytes:
@@ -86,10 +109,10 @@ class LineSplitter:
 
     def take_redraw(self) -> list[bytes]:
         """The latest state of a line that is being redrawn, if there is one."""
-        if not self.has_redraw:
+        if not self.has_redraw or self._ends_within_secret():
             return []
-        rest, self._partial, self._is_redrawn = self._partial, b"", True
-        return _last_state(rest)
+        self._is_redrawn = True
+        return _last_state(self._take(len(self._partial)))
 
 
 def _last_state(line: bytes) -> list[bytes]:
@@ -166,7 +189,10 @@ class Budget:
 class Recorder:
     """The two streams of one container, which share a limit and the times of their lines."""
 
-    def __init__(self, sink: OutputSink, *, clock: Clock, bytes_max: int) -> None:
+    def __init__(
+        self, sink: OutputSink, *, clock: Clock, bytes_max: int, mask: Mask | None = None
+    ) -> None:
+        self.mask = mask
         self.budget = Budget(sink, bytes_max)
         self.pace = Pace()
         self.is_sink_full = fullness_of(sink)
@@ -213,7 +239,7 @@ class LineStream:
     """One stream of a container. Without a checkpoint file it works in memory alone."""
 
     def __init__(self, name: str, recorder: Recorder) -> None:
-        self.splitter = LineSplitter()
+        self.splitter = LineSplitter(recorder.mask)
         self.size = 0
         """So many bytes of this stream have been cut into lines."""
         self.unread = b""
@@ -296,7 +322,7 @@ class LineStream:
     def close(self) -> None:
         """Hand on the rest, and close the checkpoint file."""
         self.hand_on_unread()
-        self.flush()
+        self._hand_on_rest(self.splitter.flush(is_last=True))
         self._close_file()
 
     @property

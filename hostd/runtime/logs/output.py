@@ -25,6 +25,7 @@ from pathlib import Path
 
 from hostd.clock import Clock
 from hostd.runtime.logs.lines import STREAMS, SYSTEM, LineStream, Recorder
+from hostd.runtime.logs.mask import Mask
 from hostd.runtime.logs.pacing import FULL_SINK_REST_S, call_in_turn
 from hostd.runtime.spec import OutputSink
 from hostd.runtime.streams import open_to_all_users
@@ -157,6 +158,7 @@ class ContainerOutput:
         directory: Path | None = None,
         is_adopted: bool = False,
         logged_until_us: int = 0,
+        mask: Mask | None = None,
     ) -> None:
         """Make or open the pipes.
 
@@ -167,13 +169,15 @@ class ContainerOutput:
             directory: where named pipes are, which outlive this process; None: unnamed ones.
             is_adopted: they are there, and the container has its ends.
             logged_until_us: the time of the last line that the sink has from an earlier daemon.
+            mask: hides the container's secrets in its lines.
 
         Raises:
             OSError: they are not.
         """
+        self.mask = mask or Mask()
         self._sink = sink
         self._clock = clock
-        recorder = Recorder(sink, clock=clock, bytes_max=bytes_max)
+        recorder = Recorder(sink, clock=clock, bytes_max=bytes_max, mask=mask)
         self._budget = recorder.budget
         self._pipes = [
             OutputPipe(recorder.streams[name], fds)

@@ -197,9 +197,9 @@ def assert_whole(daemon, release):
         assert daemon.hostctl("job", "get", release.job, "--to", place).returncode == 0
         assert [each.read_text() for each in Path(place).rglob("result")] == ["built\n"]
     options = ("--image", release.image, "--secret", "keys", "--volume", "data:/data")
-    script = "cat /built; echo $KEY; head -c 6 /data/second"
+    script = "cat /built; echo $KEY | tr a-z A-Z; head -c 6 /data/second"
     done = daemon.hostctl("-q", "submit", "--no-files", "--wait", *options, "sh", "-c", script)
-    assert done.stdout.split() == ["built", "sesame", "second"], done.stderr
+    assert done.stdout.split() == ["built", "SESAME", "second"], done.stderr
     if release.has_live_volume:
         job = ("submit", "--no-files", "--wait", "--volume", "runs:/runs", "wc -l < /runs/steps")
         assert output(daemon, *job) == "900\n"
@@ -308,7 +308,8 @@ def test_its_curves_earlier_attempts_and_users_own_names_open(release, tmp_path)
         job = ("submit", "--no-files", "--wait", "--image", "mine", "--secret", "wandb")
         for user, token in release.since_0_5.tokens.items():
             access = {"HOSTD_URL": f"http://{address}", "HOSTD_TOKEN": token}
-            assert output(daemon, *job, "cat /built; echo $KEY", **access) == f"built\nof-{user}\n"
+            said = output(daemon, *job, "cat /built; echo ${KEY#of-}", **access)
+            assert said == f"built\n{user}\n"
 
 
 @pytest.mark.parametrize("release", releases_since("0.5.0"), indirect=True)

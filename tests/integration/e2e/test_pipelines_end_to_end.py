@@ -190,7 +190,7 @@ DRIVER = """
 import json, os, sys, hostd
 def tried(**options):
     try:
-        return hostd.Job.submit("sh", "-c", "echo $KEY", cpu=0.1, **options).object_id
+        return hostd.Job.submit("sh", "-c", "echo $KEY | tr a-z A-Z", cpu=0.1, **options).object_id
     except hostd.exception.Error as error:
         return error.code
 own, other, volume = sys.argv[1:]
@@ -221,7 +221,7 @@ def test_a_job_submits_only_if_allowed_with_its_own_rights_and_while_it_runs(lab
     seen = json.loads(output(parent)[0])
     child, token = ada.job(seen.pop("child")), seen.pop("token")
 
-    assert output(child) == ["given"]
+    assert output(child) == ["GIVEN"]
     assert child.info()["owner"] == ada.name
     assert not child.info()["allow_submit"]
     assert child.provenance()["submitted_by"] == f"job {parent.object_id}"

@@ -84,7 +84,7 @@ def test_a_job_builds_pulls_and_names_images_as_its_owner(lab):
         'output(Image.from_name("shared"), "printenv", "WHOSE")': "ada",
         'output(Image.from_name("bo/shared"), "printenv", "WHOSE")': "bo",
         f'output(Image.from_registry("{lab.remote}", Secret.from_name("login")), "cat", "motd")': "hello",
-        'output(slim.run_commands("echo $KEY >/key", secrets=[Secret.from_name("given")]), "cat", "/key")': "given",
+        'output(slim.run_commands("echo $KEY | tr a-z A-Z >/key", secrets=[Secret.from_name("given")]), "cat", "/key")': "GIVEN",
         'bool(slim.env({"WHOSE": "job"}).publish("of-job")) or True': "True",
         f'hostd.Sandbox.create("it", image=dockerfile({entrypoint!r}), isolation="runc").stdout.read()': "through it\n",
     }  # fmt: skip
