@@ -1,4 +1,4 @@
-"""Keeps the secrets of a project's step out of its log and its layer.
+"""Keeps the secrets of a build out of its files.
 
 This guards against a tool or a command that repeats a token by accident. The step's code can read
 the secrets, so it could always encode them or send them away.
@@ -10,88 +10,134 @@ import base64
 import os
 import re
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from hostd.build.order import StepOrder
-from hostd.build.projects import HIDDEN, REPORT, is_project_command
+from hostd.build.projects import REPORT
 from hostd.errors import ImageBuildError
+from hostd.runtime.logs.confidential import confidential_parts
+from hostd.runtime.logs.mask import spellings
+from hostd.shared.addresses import HIDDEN, Login, logins_in
 
-LENGTH_MIN = 8
-"""A shorter value occurs in some file by chance."""
-_PIECE_BYTES = 4 << 20
-_PUBLIC_NAME = re.compile(r"(?i)(^|_)(USER|USERNAME|LOGIN|HOST|EMAIL|REGION|ENTITY|PROJECT)$")
-_SECRET_NAME = rb"[\w-]*(?:key|token|secret|password|auth|sig|signature)"
-_SECRET_FIELD = re.compile(rb'(?i)"%s"\s*:\s*"([^"]*)"' % _SECRET_NAME)
-_SECRET_PARAMETER = re.compile(rb"(?i)[?&]%s=([^&#\s]*)" % _SECRET_NAME)
-_LOGIN = re.compile(rb"://(?:([^/\s:]*):)?([^/\s]*)@")
+FILE_BYTES_MAX = 64 << 20
+"""Larger files are weights and libraries. Searching them would make a step much slower."""
+_OF_PACKAGE = re.compile(rb"/(?:(?:site|dist)-packages|node_modules)/(?!.*/direct_url\.json$)")
 
 
-def _confidential_parts(name: str, value: bytes) -> Iterator[bytes]:
-    if value.lstrip().startswith(b"{"):
-        for field in _SECRET_FIELD.findall(value):
-            yield from _confidential_parts("", field.replace(b"\\n", b"\n"))
-    elif b"://" in value:
-        yield from _SECRET_PARAMETER.findall(value)
-        for user, password in _LOGIN.findall(value):
-            yield user if password in (b"", b"x-oauth-basic") else password
-    elif not _PUBLIC_NAME.search(name):
-        yield from (line.strip() for line in value.splitlines() if not line.startswith(b"-----"))
+def is_of_package(path: bytes) -> bool:
+    """Return whether a file came with a package, whose addresses are examples."""
+    return _OF_PACKAGE.search(path) is not None
+
+
+def secrets_of(order: StepOrder) -> dict[str, str]:
+    """Return the secrets of a step by their names, with the passwords in its addresses."""
+    names = {mount.id: mount.variable or mount.id for mount, _ in order.mounts}
+    found = {f"PASSWORD_{number}": each for number, each in enumerate(order.passwords)}
+    for key, value in order.secrets.items():
+        found[names[key]] = base64.b64decode(value).decode(errors="surrogateescape")
+    return found
 
 
 class Credentials:
-    """The confidential texts among some variables."""
+    """The confidential texts that the files of an image must not have."""
 
-    def __init__(self, variables: Mapping[str, bytes]) -> None:
-        self._names = {
-            spelling: name
-            for name, value in variables.items()
-            for part in _confidential_parts(name, value)
-            for spelling in (part, unquote_to_bytes(part), quote_from_bytes(part, "").encode())
-            if len(spelling) >= LENGTH_MIN
-        }
-        self._longest_first = sorted(self._names, key=len, reverse=True)
+    def __init__(self) -> None:
+        self._passwords: set[bytes] = set()
+        """These are removed from addresses."""
+        self._names: dict[bytes, str] = {}
+        """These may stand nowhere. Each has its description for the error."""
+
+    @classmethod
+    def of_secrets(cls, variables: Mapping[str, bytes]) -> Credentials:
+        """Return the confidential parts of some variables or secret files."""
+        found = cls()
+        for name, value in variables.items():
+            found.add(name, value, f"the secret {name}")
+        return found
 
     @classmethod
     def of_step(cls, order: StepOrder) -> Credentials:
-        """Return those of a project's step. Other steps may write a secret on purpose."""
-        mounts = order.mounts if is_project_command(order.args) else ()
-        ids = {mount.variable: mount.id for mount, _ in mounts if mount.id in order.secrets}
-        return cls({name: base64.b64decode(order.secrets[key]) for name, key in ids.items()})
+        """Return the secrets that a step has mounted."""
+        ids = {mount.variable or mount.id: mount.id for mount, _ in order.mounts}
+        given = {name: order.secrets[key] for name, key in ids.items() if key in order.secrets}
+        return cls.of_secrets({name: base64.b64decode(value) for name, value in given.items()})
 
-    def hidden(self, line: bytes) -> bytes:
-        """Return a line of the log without them."""
-        for text in self._longest_first:
-            line = line.replace(text, HIDDEN.encode())
-        return line
+    def add(self, name: str, value: bytes, description: str) -> None:
+        """Add a variable, whose name says whether it is a credential."""
+        for part in confidential_parts(name, value):
+            self.add_passwords([part.text])
+            if part.is_distinctive:
+                self._names |= dict.fromkeys(spellings(part.text), description)
 
-    def check_layer(self, upper: Path) -> None:
-        """Raise ImageBuildError if a file has one. It blocks, and the container must have ended."""
-        if not self._names:
+    def add_passwords(self, passwords: Iterable[bytes]) -> None:
+        """Add texts that are confidential only as the passwords of addresses."""
+        for each in passwords:
+            self._passwords |= {each, *spellings(each)}
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no file needs to be searched."""
+        return not self._passwords
+
+    def description_in(self, data: bytes) -> str:
+        """Return which secret a text has, or an empty string."""
+        return next((name for text, name in self._names.items() if text in data), "")
+
+    def without_logins(self, data: bytes, path: bytes = b"") -> bytes:
+        """Return a file's content without the credentials of its addresses."""
+        is_binary = b"\0" in data
+        for login in {each.text: each for each in logins_in(data)}.values():
+            if self._is_ours(login, path):
+                # The offsets in a binary file must stay right.
+                stars = b"*" * (len(login.text) - len(login.bare) - 1)
+                blanked = b"://" + stars + b"@" + login.bare.removeprefix(b"://")
+                data = data.replace(login.text, blanked if is_binary else login.bare)
+        return data
+
+    def _is_ours(self, login: Login, path: bytes) -> bool:
+        if self.description_in(login.text):
+            return True
+        return login.password in self._passwords and not is_of_package(path)
+
+    def cleaned(self, data: bytes, path: bytes) -> bytes:
+        """Return a file's content as an image may have it.
+
+        Raises:
+            ImageBuildError: it has a secret outside of an address, where nothing can replace it.
+        """
+        data = self.without_logins(data, path)
+        if description := self.description_in(data):
+            for text in self._names:
+                path = path.replace(text, HIDDEN.encode())
+            place = "the image's variables" if path == REPORT else path.decode(errors="replace")
+            raise ImageBuildError(
+                f"the build has written {description} into {place}",
+                hint="whoever gets the image could read it, so none is made; let the same step"
+                " delete that copy, or give a value that is no secret as a plain variable",
+            )
+        return data
+
+    def clean_layer(self, upper: Path) -> None:
+        """Apply ``cleaned`` to a writable layer. It blocks, and the container must have ended."""
+        if self.is_empty:
             return
         for parent, _, files, directory_fd in os.fwalk(upper):
             for file in files:
-                if name := self._name_in(file, directory_fd):
-                    path = os.fsencode("/" / Path(parent, file).relative_to(upper))
-                    place = "the image's variables" if path == REPORT else self._shown(path)
-                    raise ImageBuildError(
-                        f"the build has written the secret {name} into {place}",
-                        hint="all users can read images, so none is made; let the command delete"
-                        " that copy, and give git its token as GIT_CREDENTIALS, not in an address",
-                    )
+                path = os.fsencode("/" / Path(parent, file).relative_to(upper))
+                self._clean_file(file, directory_fd, path)
 
-    def _shown(self, path: bytes) -> str:
-        return self.hidden(path).decode(errors="replace")
+    def _clean_file(self, file: str, directory_fd: int, path: bytes) -> None:
+        def opened(name: str, flags: int) -> int:
+            return os.open(name, flags | os.O_NOFOLLOW, dir_fd=directory_fd)
 
-    def _name_in(self, file: str, directory_fd: int) -> str:
-        if not stat.S_ISREG(os.lstat(file, dir_fd=directory_fd).st_mode):
-            return ""
-        data = b""
-        with open(os.open(file, os.O_RDONLY | os.O_NOFOLLOW, dir_fd=directory_fd), "rb") as content:
-            while piece := content.read(_PIECE_BYTES):
-                data = data[-len(self._longest_first[0]) :] + piece
-                for text, name in self._names.items():
-                    if text in data:
-                        return name
-        return ""
+        status = os.lstat(file, dir_fd=directory_fd)
+        if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:
+            return
+        with open(file, "rb", opener=opened) as content:
+            data = content.read()
+        if (cleaned := self.cleaned(data, path)) != data:
+            with open(file, "wb", opener=opened) as target:
+                target.write(cleaned)
+                target.flush()
+                os.utime(target.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))

@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 from hostd.clock import Clock
 from hostd.model import BuildEvent
+from hostd.shared.addresses import hide_passwords
 
 EVENTS_MAX = 20_000
 """A build of LLVM prints 6,000 lines."""
@@ -58,6 +59,7 @@ class EventLog:
         self, text: str, *, step: int, stream: Literal["stdout", "stderr"], stage: str = ""
     ) -> None:
         """Append a line of a step's output."""
+        text = hide_passwords(text)  # Downloads and pulls write lines too.
         if len(text) > LINE_CHARACTERS_MAX:
             text = text[:LINE_CHARACTERS_MAX] + "…"
         self.add("line", text=text, stage=stage, step=step, stream=stream)

@@ -23,7 +23,7 @@ from hostd.build.agents import Agents
 from hostd.build.attachments import PACKAGES_DIR, Attachments, Granted
 from hostd.build.caches import Caches
 from hostd.build.copying import CopyWork, Source
-from hostd.build.credentials import Credentials
+from hostd.build.credentials import Credentials, secrets_of
 from hostd.build.debian import base_apt
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
@@ -64,15 +64,14 @@ OUTPUT_TAIL = 20
 class _Tail:
     """Hands lines on and remembers the last ones."""
 
-    def __init__(self, output: OutputSink, credentials: Credentials) -> None:
+    def __init__(self, output: OutputSink) -> None:
         self._output = output
-        self._credentials = credentials
         self.count = 0
         self.lines: list[str] = []
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         # Progress bars write over themselves: what a terminal would show in the end.
-        text = self._credentials.hidden(text.rstrip(b"\r").rpartition(b"\r")[2])
+        text = text.rstrip(b"\r").rpartition(b"\r")[2]
         self.count += 1
         self.lines.append(text.decode("utf-8", "replace"))
         del self.lines[:-OUTPUT_TAIL]
@@ -180,6 +179,7 @@ class Executor:
             has_sdk=work.has_sdk,
             shares_packages=granted.shares_packages,
             empties_caches_for=granted.empties_caches_for,
+            passwords=step.passwords,
         )
 
     async def _image_of(self, mount: Mount, digests: Mapping[str, Digest]) -> ImageId | None:
@@ -297,7 +297,9 @@ class Executor:
         timer.note("unmount")
         assert allocation.root is not None, allocation.id
         if order.secrets:  # This comes before any of its files enters the content store.
-            await finish_in_thread(partial(step.credentials.check_layer, allocation.root.upper))
+            await finish_in_thread(
+                partial(Credentials.of_step(order).clean_layer, allocation.root.upper)
+            )
         replaced = installation.added_paths if installation else ()
         tree = await finish_in_thread(
             partial(self.collect, order.parent, allocation.root, allocation.spec, replaced=replaced)
@@ -414,8 +416,7 @@ class _Step(Workload):
         timer: _Timer,
     ) -> None:
         self.order = order
-        self.credentials = Credentials.of_step(order)
-        self.output = self.tail = _Tail(output, self.credentials)
+        self.output = self.tail = _Tail(output)
         self.timer = timer
         self._site = site
         self._mounts = mounts
@@ -431,6 +432,7 @@ class _Step(Workload):
             rootfs=root.path,
             args=order.args,
             env=self._env,
+            secrets=secrets_of(order),
             cwd=order.workdir,
             user=order.user,
             hostname="build",

@@ -8,8 +8,10 @@ left out. An image that COPY takes from is a stage without steps.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from hostd.build.copying import RemoteSource
+from hostd.build.passwords.removal import without_passwords
 from hostd.build.recipe import BaseRequest, Plan, parse_recipe
 from hostd.build.resolution import FoundBase
 from hostd.build.stage import Shop, Stage
@@ -70,7 +72,13 @@ class _Graph:
         except BaseExceptionGroup as failures:
             # The first one ended the others; each of them is told by its own type.
             raise failures.exceptions[0] from None
-        image = await target.wait_image()
+        image = await without_passwords(
+            self._shop.layers,
+            await target.wait_image(),
+            target.root_image,
+            [step for stage in self._stages.values() for step in stage.steps],
+            partial(self._shop.events.line, step=0, stream="stderr"),
+        )
         # A recipe that only names its base makes nothing.
         is_made = not all(isinstance(step, From) for step in self._shop.request.recipe.steps)
         owner = self._shop.requester.owner if is_made else ""

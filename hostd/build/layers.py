@@ -22,11 +22,12 @@ from hostd.build.expiry import kept_key, parent_key, use_key
 from hostd.build.steps import PlannedStep
 from hostd.clock import Clock
 from hostd.errors import BlobError, Error, NotFoundError, PermissionDeniedError
-from hostd.fs import CAS, ImageManifest, ImageStore, Tree
+from hostd.fs import CAS, ImageManifest, ImageStore, Node, Tree
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
+from hostd.shared.addresses import hide_passwords
 from hostd.store import DropLayers, RecordImage, RecordLayer, Store
 
 log = get_logger(__name__)
@@ -177,6 +178,20 @@ class Layers:
         await self._have(image)
         return await asyncio.to_thread(self._images.tree, image)
 
+    async def fetch_files(self, files: Iterable[Node]) -> None:
+        """Bring the content of regular files to this host."""
+        if self._fetch is not None:
+            await self._fetch({each.digest: each.size for each in files if each.digest})
+
+    def content(self, file: Node) -> bytes:
+        """Return the bytes of a regular file that this host has. It blocks."""
+        return self._cas.read(file.digest) if file.digest else file.inline or b""
+
+    def with_content(self, file: Node, data: bytes) -> Node:
+        """Return a regular file with other bytes, which are stored. It blocks."""
+        new = self._images.file_node(self._cas.put_bytes(data), mtime_ns=file.mtime_ns)
+        return file.replace(digest=new.digest, inline=new.inline, size=new.size)
+
     async def record(
         self,
         image: ImageId,
@@ -240,7 +255,7 @@ def _record(
         size_bytes=manifest.size_bytes,
         blobs=manifest.blobs,
         config=manifest.config,
-        history=tuple(history),
+        history=tuple(map(hide_passwords, history)),
         python=manifest.python,
         expires_at_us=expires_at_us,
         at_us=at_us,

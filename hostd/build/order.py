@@ -36,6 +36,8 @@ class StepOrder(msgspec.Struct, frozen=True, kw_only=True):
     shares_packages: bool
     empties_caches_for: str = ""
     """The id of the build, if its cache mounts begin empty."""
+    passwords: tuple[str, ...] = ()
+    """Those in the addresses of its command and its variables."""
 
 
 class BaseOrder(msgspec.Struct, frozen=True, kw_only=True):

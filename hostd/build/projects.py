@@ -19,6 +19,7 @@ from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
 from hostd.model.projects import ProjectPlan, ProjectReport, SetUpProject
 from hostd.runtime.spec import LIB_TARGET
+from hostd.shared.addresses import HIDDEN
 
 SOURCE, REPORT = "/run/hostd/source", b"/.hostd/project.json"
 """As in ``hostd/runner/project``."""
@@ -46,7 +47,6 @@ echo "this step needs Python 3.8 or later in the image; --apt python3-pip adds i
 exit 1
 """
 """The project's own Python may be too old for the program, or lack the pip that fetches tools."""
-HIDDEN = "(hidden)"
 _VALUE = r"""(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.|[^\s;&|"'\\])+"""
 _ASSIGNMENT = re.compile(rf"""(?<![^\s;&|("'])(?P<name>[A-Za-z_]\w*)\+?=(?!=){_VALUE}""")
 _EXPORTS = re.compile(r"\b(export|declare|typeset|set -\w*a|allexport)")

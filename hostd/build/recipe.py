@@ -49,6 +49,7 @@ from hostd.model import (
     Workdir,
 )
 from hostd.model.projects import SetUpProject
+from hostd.runtime.logs.mask import Mask
 from hostd.runtime.spec import LIB_TARGET
 
 KEY_VERSION = b"hostd layer 2\0"
@@ -134,7 +135,7 @@ class Plan:
                 _plan_step(step, planner, self._architecture)
         if len(planner.steps) > STEPS_MAX:
             raise InvalidError(f"more than {STEPS_MAX} steps")
-        return planner.steps
+        return _with_hidden_passwords(planner.steps)
 
     def _plan_stage(self, step: Dockerfile, text: outline.StageText, planner: Planner) -> None:
         outline.check_platform(text, self._escape, self._architecture)
@@ -174,6 +175,14 @@ class Plan:
                     words = instruction.words(escape=self._escape)
                     names.update(word.text.partition("=")[0] for word in words)
         return names
+
+
+def _with_hidden_passwords(steps: list[PlannedStep]) -> list[PlannedStep]:
+    """Hide a password also where it stands alone, as in the ARG that an address refers to."""
+    if not (passwords := {each for step in steps for each in step.passwords}):
+        return steps
+    mask = Mask({f"PASSWORD_{number}": each for number, each in enumerate(passwords)})
+    return [replace(step, text=mask.hide_text(step.text)) for step in steps]
 
 
 class _TriggerLine(LogicalLine):
@@ -385,7 +394,8 @@ def layer_keys(
 
     Args:
         earlier: the steps that have led to ``base``.
-        person: whose cache mounts the steps get. What they make of them is that person's too.
+        person: whose cache mounts and credentials the steps get. What they make of them is that
+            person's too.
     """
     keys: list[str] = []
     key = base
@@ -398,6 +408,10 @@ def layer_keys(
                 facts.append("real times")
             if step.has_cache_mount:
                 facts.append({"caches of": person})
+            # The identity of a project's step has its owner already.
+            is_project = isinstance(step.work, RunWork) and step.work.is_project
+            if step.has_credentials and not is_project:
+                facts.append({"credentials of": person})
             key = _hash(b"layer", facts)
         keys.append(key)
     return keys

@@ -66,6 +66,7 @@ from hostd.model.projects import ProjectReport, SetUpProject
 from hostd.runtime import ContainerSpec
 from hostd.runtime.allocation import Allocations
 from hostd.runtime.placed import Requester
+from hostd.shared.addresses import hide_passwords
 from hostd.store import ImageRow, Store
 
 log = get_logger(__name__)
@@ -455,8 +456,11 @@ class Builder:
                 architecture=build.architecture,
             )
         else:
-            told = to_problem(problem)
-            build.log.add("failed", text=problem.text, problem=told, build_id=build.id)
+            told = {
+                name: hide_passwords(value) if isinstance(value, str) else value
+                for name, value in to_problem(problem).items()
+            }
+            build.log.add("failed", text=told["detail"], problem=told, build_id=build.id)
         if build.summary.is_news:
             self.on_ended(build.summary.info)
         build.end()

@@ -158,6 +158,7 @@ class Stage:
         """The stages that steps take files from."""
         self._shop = shop
         self._base = base
+        self._base_image: ImageId | None = None
         self._base_text = base_text
         self._steps = list(steps)
         self._total = len(steps) + 1
@@ -185,6 +186,16 @@ class Stage:
         return self._base.root if isinstance(self._base, Stage) else self._base
 
     @property
+    def steps(self) -> Sequence[PlannedStep]:
+        """Its own steps."""
+        return self._steps
+
+    @property
+    def root_image(self) -> ImageId | None:
+        """The id of ``root``, or None for the empty image; known when it is done."""
+        return self._base.root_image if isinstance(self._base, Stage) else self._base_image
+
+    @property
     def files_key(self) -> str:
         """The key of its last layer; known when it is done."""
         return self._keys[-1]
@@ -204,7 +215,7 @@ class Stage:
 
     async def run(self) -> None:
         """Make the image, or find it."""
-        base = await self._find_base()
+        base = self._base_image = await self._find_base()
         if await self._are_inputs_cached():
             await self._bind(len(self._steps))
             image = await self._find_all()
@@ -261,7 +272,7 @@ class Stage:
                 self._steps[number] = bound(step, found)
         steps = self._steps[done:end]
         person = ""
-        if any(step.has_cache_mount for step in steps):
+        if any(step.has_cache_mount or step.has_credentials for step in steps):
             person = await self._shop.layers.cache_key_of(self._shop.requester.owner)
         self._keys += await asyncio.to_thread(
             layer_keys, self._keys[-1], steps, earlier=self._steps_before(done), person=person

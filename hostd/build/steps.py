@@ -13,11 +13,13 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hostd.build.copying import AnySource, CopyWork
+from hostd.build.copying import AnySource, CopyWork, RemoteSource
 from hostd.build.mounts import Mount
+from hostd.build.passwords.finding import passwords_in
 from hostd.errors import InvalidError
 from hostd.model import Healthcheck, ImageConfig
 from hostd.model import Mount as ClusterMount
+from hostd.shared.addresses import hide_passwords
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Of images that set none, as Docker has it."""
@@ -91,6 +93,14 @@ class PlannedStep:
     warning: str = ""
     position: tuple[int, int] | None = None
     """Line and column in the Dockerfile that it came from."""
+    passwords: tuple[str, ...] = ()
+    """Those in the addresses of its instruction and of the variables that it sees."""
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether its result may depend on a secret, an SSH agent or a password."""
+        mounts = self.work.mounts if isinstance(self.work, RunWork) else ()
+        return bool(self.passwords) or any(mount.kind in ("secret", "ssh") for mount in mounts)
 
     @property
     def has_cache_mount(self) -> bool:
@@ -128,14 +138,26 @@ class Planner:
         """Append a step; the configuration is the one that holds now."""
         self.steps.append(
             PlannedStep(
-                text=shorten(text),
+                text=shorten(hide_passwords(text)),
                 config=self.config,
                 work=work,
                 force=force,
                 warning=warning,
                 position=position,
+                passwords=self._passwords(text, work),
             )
         )
+
+    def _passwords(self, text: str, work: Work | None) -> tuple[str, ...]:
+        texts, variables = [text], self.config.env
+        if isinstance(work, RunWork):
+            variables = {**dict(work.build_args), **variables, **dict(work.env)}
+            is_pickle = work.has_sdk and not work.is_project
+            inputs = (work.script, None if is_pickle else work.stdin)
+            texts += [*work.args, *(each.decode(errors="replace") for each in inputs if each)]
+        elif isinstance(work, CopyWork):
+            texts += [str(each.origin) for each in work.sources if isinstance(each, RemoteSource)]
+        return passwords_in(texts, variables)
 
     def shell_args(self, command: str) -> tuple[str, ...]:
         """A command in shell form, as arguments for the shell in force."""

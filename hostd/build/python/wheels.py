@@ -86,9 +86,9 @@ class _Request(msgspec.Struct, frozen=True):
 def installer_args(order: StepOrder) -> tuple[str, ...] | None:
     """Return the command by which a step uses the store, or None if it installs no wheels."""
     program, args = f"{TARGET}/{_PROGRAM.name}", order.args
+    if order.passwords or any(mount.kind in ("secret", "ssh") for mount, _ in order.mounts):
+        return None  # What a step fetches with credentials is not for the lab's store.
     if order.stdin is not None:
-        if any(mount.kind in ("secret", "ssh") for mount, _ in order.mounts):
-            return None  # What a project fetches with credentials is not for the lab's store.
         return args if installs_wheels(args, order.stdin) else None
     if args[:4] == ("python3", "-m", "pip", "install"):
         return ("python3", program, "pip", *args[3:])

@@ -19,6 +19,7 @@ from hostd.control.work.kinds.kind import Resource
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore
 from hostd.model import ImageInfo
+from hostd.shared.addresses import hide_passwords
 from hostd.store import DeleteImage, ImageRow, Store
 from hostd.store.access.image_owners import DisownImage
 
@@ -26,15 +27,18 @@ from hostd.store.access.image_owners import DisownImage
 def image_info(row: ImageRow, images: ImageStore | None = None) -> ImageInfo:
     """An image as the API shows it. With ``images`` it blocks, to read its requirements files."""
     read = partial(small_text, images, row.id) if images is not None else None
+    # An image that was pulled, imported or built long ago may have passwords in its addresses.
+    history = [hide_passwords(each) for each in row.history]
+    env = {name: hide_passwords(value) for name, value in row.config.env.items()}
     return ImageInfo(
         id=row.id,
         names=list(row.names),
         entries=row.entries,
         size_bytes=row.size_bytes,
         created_at_us=row.created_at_us,
-        config=row.config,
-        history=list(row.history),
-        title=title_of(row.history, read),
+        config=replace(row.config, env=env),
+        history=history,
+        title=title_of(history, read),
     )
 
 

@@ -259,8 +259,10 @@ def test_a_token_installs_a_dependency_and_is_in_no_image_or_log(submit, https, 
 @pytest.mark.parametrize(
     ("line", "place"),
     [
-        ("echo $GIT_CREDENTIALS > ~/.netrc", "/root/.netrc"),
-        pytest.param("export A=$GIT_CREDENTIALS", "the image's variables", marks=pytest.mark.long),
+        ("echo ${GIT_CREDENTIALS#*:*:} > ~/.netrc", "/root/.netrc"),
+        pytest.param(
+            "export A=${GIT_CREDENTIALS#*:*:}", "the image's variables", marks=pytest.mark.long
+        ),
     ],
 )
 def test_a_step_that_keeps_a_token_makes_no_image(submit, line, place):

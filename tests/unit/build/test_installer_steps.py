@@ -20,8 +20,8 @@ def last_step(image):
     return tuple(step.args or ("/bin/sh", "-c", step.command))
 
 
-def uses_store(args):
-    changed = installer_args(SimpleNamespace(args=args, stdin=None))
+def uses_store(args, passwords=()):
+    changed = installer_args(SimpleNamespace(args=args, stdin=None, mounts=(), passwords=passwords))
     return changed is not None and "wheel_step.py" in " ".join(changed)
 
 
@@ -36,6 +36,10 @@ def uses_store(args):
 )
 def test_an_installer_s_step_uses_the_store(image):
     assert uses_store(last_step(image))
+
+
+def test_a_step_with_a_password_does_not():
+    assert not uses_store(("python3", "-m", "pip", "install", "private"), passwords=("s3cret",))
 
 
 def test_a_user_s_own_command_does_not():

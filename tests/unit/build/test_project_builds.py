@@ -6,9 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hostd.build import credentials, progress
-from hostd.build.credentials import Credentials
-from hostd.errors import ImageBuildError
+from hostd.build import progress
 from hostd.runner.project import cuda_targets, tool_versions
 from hostd.sdk.projects.environment import Environment
 from hostd.sdk.projects.lab_gpus import plan_fields
@@ -45,32 +43,6 @@ def test_a_cloud_instance_and_a_minor_driver_upgrade_build_nothing_again():
 )
 def test_a_projects_requirement_on_its_tool_is_read(text, expected):
     assert tool_versions.specifier_of(text) == expected
-
-
-def test_the_log_keeps_users_and_hosts_but_no_password():
-    variables = {"A": b"https://ada:pass%2Fword@git.example", "INDEX_USERNAME": b"__token__"}
-    line = Credentials(variables).hidden(b"__token__ git.example pass%2Fword pass/word")
-    assert line == b"__token__ git.example (hidden) (hidden)"
-
-
-@pytest.mark.parametrize(
-    "value",
-    [
-        b"https://index.example/simple?page=1&access_token=confidential",
-        rb'{"uri": "https://index.example", "private_key": "-----BEGIN\nconfidential\n-----END"}',
-    ],
-)
-def test_a_token_is_hidden_inside_a_larger_value(value):
-    line = Credentials({"A": value}).hidden(b"https://index.example confidential")
-    assert line == b"https://index.example (hidden)"
-
-
-def test_a_secret_is_found_across_two_reads(tmp_path, monkeypatch):
-    monkeypatch.setattr(credentials, "_PIECE_BYTES", 16)
-    (tmp_path / "link").symlink_to("missing")
-    (tmp_path / "file").write_bytes(bytes(12) + b"confidential")
-    with pytest.raises(ImageBuildError, match="TOKEN into /file"):
-        Credentials({"TOKEN": b"confidential"}).check_layer(tmp_path)
 
 
 @pytest.mark.anyio
