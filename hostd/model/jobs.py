@@ -57,6 +57,10 @@ JobEvent = Literal["succeeded", "failed", "cancelled", "preempted"]
 """What an owner can be notified of."""
 
 
+IGNORED_PATHS_MAX = 1_000
+_IgnoredPaths = Annotated[list[AbsolutePath], Meta(max_length=IGNORED_PATHS_MAX)]
+
+
 class GitState(Record, frozen=True, kw_only=True):
     """The commit from which a job's files came, as its client has found it."""
 
@@ -123,6 +127,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     unchanged: UnchangedFiles | None = None
     """The job also gets these files of an earlier job, which ``source`` leaves out."""
     git: GitState | None = None
+    ignored_by_git: _IgnoredPaths = []
+    """These files and directories of ``source`` are shown to the job's owner alone."""
     command: Annotated[list[str], Meta(min_length=1, max_length=100_000)]
     directory: AbsolutePath = "/root"
     """Its working directory. What changes there is kept."""
@@ -313,6 +319,8 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     user_id: str = ""
     """Its owner's, if jobs may be submitted on that user's behalf."""
     git: GitState | None = None
+    ignored_by_git: tuple[str, ...] = ()
+    """The submitted paths that readers do not get (``control/jobs/ignored_files.py``)."""
     workspace: str = ""
     """The name of the workspace whose private files lie between the job's code and its image."""
     each: Sweep | None = None
@@ -565,4 +573,6 @@ class JobUpdate(Record, frozen=True, kw_only=True):
     source: list[SourceFile] | None = None
     """The new code, in the place of all that came with the submission from its directory."""
     times_ns: dict[str, int] | None = None
+    ignored_by_git: _IgnoredPaths | None = None
+    """As in ``NewJob``, for the new code."""
     git: GitState | None = None

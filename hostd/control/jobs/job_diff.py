@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
+from hostd.control.jobs.ignored_files import ignored_paths, without_ignored
 from hostd.control.jobs.job_provenance import git_text, last_reads, options_of, unrecorded
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import refuse_call
@@ -21,6 +22,7 @@ from hostd.ids import ImageId
 from hostd.model import HostMount, VolumeMount
 from hostd.model.job_provenance import Difference, FileDifference, JobDiff
 from hostd.shared.file_names import spell
+from hostd.shared.names import is_same_person
 from hostd.store import ObjectRow, Store
 from hostd.store.work.job_records import JobRow
 from hostd.store.work.job_volumes import ReadRow
@@ -64,7 +66,7 @@ class JobDiffs:
         if first.row.layers != second.row.layers:
             packages = _differences(*[await self._packages(each.row) for each in both])
         notes: list[str] = []
-        code = await self._code(first.row, second.row, notes)
+        code = await self._code(first.row, second.row, who, notes)
         volumes, data = await self._data(first, second, may_use, is_own, notes)
         return JobDiff(
             first=first.id,
@@ -121,8 +123,16 @@ class JobDiffs:
         status = await self._content(tree.lookup(b"/var/lib/dpkg/status"), DPKG_BYTES_MAX)
         return await asyncio.to_thread(_packages_in, tree, status or b"")
 
-    async def _code(self, first: JobRow, second: JobRow, notes: list[str]) -> list[FileDifference]:
+    async def _code(
+        self, first: JobRow, second: JobRow, who: str, notes: list[str]
+    ) -> list[FileDifference]:
         trees = [await self._tree(each.layers[:-1]) for each in (first, second)]
+        # They are left out on both sides, or one's own file would seem to have been removed.
+        of_others = [row for row in (first, second) if not is_same_person(row.owner, who)]
+        if hidden := [path for row in of_others for path in ignored_paths(row.program)]:
+            roots = [await asyncio.to_thread(without_ignored, e.root, hidden) for e in trees]
+            trees = [Tree(root) for root in roots]
+            notes.append("files that git ignores are compared only for the jobs' owner")
 
         def changes() -> Iterable[FileChange]:
             old, new = (

@@ -6,7 +6,8 @@ one that differs from a lower rank's lies in ``hostd-rank-N``. A job that is a c
 What has changed in a shared directory lies at the top, also for an array. The owner also sees the
 logins in the working directory, what was written over inputs in ``hostd-inputs``, and the
 rest of the home, in ``hostd-home``. Among the files of an attempt that were recovered after a
-reboot, ``hostd-before-reboot`` has those in which the save before differs.
+reboot, ``hostd-before-reboot`` has those in which the save before differs. Only the owner sees
+what is left of submitted files that git ignores (``ignored_files.py``).
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from hostd.control.jobs.ignored_files import IgnoredFiles
 from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node, Tree
@@ -168,16 +170,36 @@ class JobFiles:
         outputs: bool = False,
         saved: SavedLayers | None = None,
         with_home: bool = False,
+        with_ignored: bool = False,
     ) -> list[Entry]:
-        """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone."""
+        """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone.
+
+        Both ``with_home`` and ``with_ignored`` are for the owner, and the first implies the second.
+        """
+        found = await self._entries(job, index, path, outputs, saved, with_home)
+        if with_home or with_ignored:
+            return found
+        revisions = await self.store.job_actions.revisions(job.id)
+        forms = [job, *(job._replace(program=e.program, layers=e.layers) for e in revisions)]
+        files = [(each.path, each.node) for each in found if each.is_file]
+        withheld = await IgnoredFiles(self.images, self.fs).among(forms, files)
+        return [each for each in found if each.path not in withheld]
+
+    async def _entries(
+        self,
+        job: JobRow,
+        index: int | None,
+        path: str,
+        outputs: bool,
+        saved: SavedLayers | None,
+        with_home: bool,
+    ) -> list[Entry]:
         names, is_whole = _names(path), index is None and bool(job.terms.array)
         if saved is None:
             saved = await self.saved_layers(job, index, path)
         if SHARED in saved:
             own = {position: ranks for position, ranks in saved.items() if position != SHARED}
-            of_tasks = await self.entries(
-                job, index, outputs=outputs, saved=own, with_home=with_home
-            )
+            of_tasks = await self._entries(job, index, "", outputs, own, with_home)
             hidden = [] if with_home else _logins_in_shared(job)
             found = (
                 of_tasks if outputs else await self._with_shared(saved[SHARED], of_tasks, hidden)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access import things
+from hostd.control.jobs.ignored_files import IgnoredFiles
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import Jobs, check_program, refuse_call
 from hostd.control.pipelines.submission import refuse_template
@@ -28,6 +29,7 @@ from hostd.jobs.waiting import request_of
 from hostd.model import BucketMount, HostMount, Identity, Mount, VolumeMount
 from hostd.model.job_provenance import JobChange, JobProvenance, JobRun, VolumeRead
 from hostd.model.jobs import GitState, JobProgram, Sweep
+from hostd.shared.names import is_same_person
 from hostd.shared.units import memory_text, spell_limit, spell_moment
 from hostd.store import Store
 from hostd.store.access import rule
@@ -307,12 +309,12 @@ class Provenance:
             user_id=who.user_id,
             copies=tuple(copies.values()),
         )
-        await self.store.propose(command)
+        await self.store.propose(await self._without_ignored(row, command))
         await self.jobs.shared_directories.places.tell_scheduler()
         await self.job_controller.catch_up()
         added = await self.store.jobs.get(new)
         assert added is not None, new
-        notes = _notes(row, reads, command.copies)
+        notes = _notes(row, reads, command.copies, who.name)
         if row.program.image_warning:
             notes.append(row.program.image_warning)
         notes += await self.jobs.cuda_notes(terms, row.program, row.layers)
@@ -335,6 +337,30 @@ class Provenance:
                 )
             )
         return added, notes
+
+    async def _without_ignored(self, row: JobRow, command: AddReplay) -> AddReplay:
+        """Return a replay as its owner may have it: a colleague gets no file that git ignores."""
+        if is_same_person(command.owner, row.owner):
+            return command
+        ignored, layers = IgnoredFiles(self.images, self.fs), command.layers
+        if row.program.ignored_by_git:
+            layers = (await ignored.code_for_reader(row), *layers[1:])
+        shared = await self.store.live_volumes.of_job(row.id)
+        volumes = row.program.input_volumes()
+        sources = {volumes[each.path]: each.job.partition("_")[0] for each in row.program.inputs}
+        copies = []
+        for copy in command.copies:
+            image = copy.image_id
+            if shared is not None and copy.of_id == shared.id and row.program.ignored_by_git:
+                image = await ignored.directory_for_reader(row, image)
+            elif copy.of_id in sources and (job := await self.store.jobs.get(sources[copy.of_id])):
+                image = await ignored.input_for_reader(job, image)
+            copies.append(replace(copy, image_id=image, of_image_id=copy.image_id))
+        made = {e.image_id for e in copies if e.image_id != e.of_image_id}
+        if made := made | (set(layers) - set(row.layers)):
+            await self.jobs.copies.secure(images=made)
+        program = replace(command.program, ignored_by_git=())
+        return replace(command, layers=layers, program=program, copies=tuple(copies))
 
     def _copy(self, read: ReadRow, job_id: str, *, is_written: bool) -> VolumeCopy:
         manifest = self.images.manifest(read.image_id) if read.version else None
@@ -452,8 +478,12 @@ def _changed_in_array(old: JobRow, new: JobRow, task: int | None) -> list[str]:
     return common + [f"task {index_text(indexes)}: {text}" for text, indexes in own.items()]
 
 
-def _notes(row: JobRow, reads: Sequence[ReadRow], copies: Sequence[VolumeCopy]) -> list[str]:
+def _notes(
+    row: JobRow, reads: Sequence[ReadRow], copies: Sequence[VolumeCopy], who: str
+) -> list[str]:
     notes = [f"{each}: the replay has it as it is now" for each in unrecorded(row, reads)]
+    if row.program.ignored_by_git and not is_same_person(who, row.owner):
+        notes.append(f"the replay lacks the files that git ignores, which stay {row.owner}'s")
     for copy in copies:
         versions = sorted({each.version for each in reads if each.volume_id == copy.of_id})
         if len(versions) > 1:

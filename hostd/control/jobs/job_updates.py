@@ -248,7 +248,10 @@ class JobUpdates:
             images, directory = self.jobs.images, os.fsencode(program.directory)
             code = await asyncio.to_thread(with_new_code, images, (code, fresh, image), directory)
             await self.jobs.copies.secure(images=[code])
-            program = replace(program, git=wanted.git)
+            top = f"{program.directory}/"
+            kept = [each for each in program.ignored_by_git if not f"{each}/".startswith(top)]
+            ignored = tuple(dict.fromkeys([*kept, *(wanted.ignored_by_git or ())]))
+            program = replace(program, git=wanted.git, ignored_by_git=ignored)
         terms = replace(revision.terms, image_id=image)
         if image != revision.layers[-1]:
             terms, program = replace(terms, recipe=""), replace(program, lost_image="")

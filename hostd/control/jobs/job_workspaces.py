@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import OUTPUT_TARGET
 from hostd.clock import Clock
+from hostd.control.jobs.ignored_files import IgnoredFiles, ignored_paths, without_ignored
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import refuse_call
 from hostd.control.storage.saves import FIX, lacks_last_files, unsaved_of_job, unsaved_text
@@ -99,6 +100,8 @@ class JobWorkspaces:
         self.placer.check_workspace(who.name, request)
         await self.workspaces.registration.builder.replication.wait(row.layers[-1])
         layer = await self._code(row.layers)
+        if not is_owner:
+            layer = without_ignored(layer, ignored_paths(row.program))
         ranks = await self.store.jobs.files_by_rank(row.id, position)
         for files in reversed(ranks.values()):  # Those of rank 0 lie on top.
             written = await self._tree(files)
@@ -106,6 +109,7 @@ class JobWorkspaces:
                 config = self.images.manifest(files).config
                 results = config.workdir, config.env["HOSTD_OUTPUT"]
                 written = only_below(written, map(os.fsencode, results))
+                written = await IgnoredFiles(self.images, self.fs).saved_for_reader(row, written)
             layer = await self._stacked(written, layer, row.layers[-1:])
         layer = for_workspace(layer, os.fsencode(self._config(row, ranks).env["HOSTD_OUTPUT"]))
         await self.fs.have_index(row.layers[-1])

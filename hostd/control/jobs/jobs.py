@@ -321,6 +321,7 @@ class Jobs:
                 score=_checked_score(wanted.score or ""),
                 each=wanted.each,
                 git=wanted.git,
+                ignored_by_git=tuple(wanted.ignored_by_git),
             ),
             layers=(),
             numbers=tasks if slurm else 1,

@@ -23,6 +23,7 @@ from hostd.jobs.open_jobs import OpenJobs
 from hostd.model import ImageConfig
 from hostd.peer.storage.copies import Copies
 from hostd.shared.backoff import backoff_s
+from hostd.shared.names import is_same_person
 from hostd.store import Store
 from hostd.store.pipelines.pipeline_jobs import FillInput
 from hostd.store.work.job_records import JobRow
@@ -71,7 +72,8 @@ class JobInputs:
         jobs.inputs_filled(job, problem)
 
     async def _fill(self, job_id: str) -> None:
-        program = (await resolve_job(self.store, job_id)).row.program
+        row = (await resolve_job(self.store, job_id)).row
+        program = row.program
         volumes = program.input_volumes()
         for each in program.inputs:
             if await self.store.volumes.latest(volumes[each.path]) is not None:
@@ -79,7 +81,8 @@ class JobInputs:
             source, index = await resolve_job(self.store, each.job)
             if lacks_last_files(unsaved := await unsaved_of_job(self.store, source.id, index)):
                 raise ConflictError(unsaved_text(unsaved))
-            entries = await self.job_files.entries(source, index)
+            is_own = is_same_person(source.owner, row.owner)
+            entries = await self.job_files.entries(source, index, with_ignored=is_own)
             tree = Tree(await asyncio.to_thread(tree_of, source, index, entries))
             image = await asyncio.to_thread(save_with_pieces, self.images, tree, ImageConfig())
             await self.copies.secure(images=[image])

@@ -30,8 +30,8 @@ CODES_MAX: Final = 100
 _SETTINGS = re.compile(r"(?i)\.(?:ya?ml|json|toml|ini|cfg|conf|gin)$|(?:config|hparams).*\.py$")
 _SOURCE = re.compile(r"\.(?:py|sh|R|jl|cu|cpp)$")
 _SKIPPED = re.compile(rb"\..*|__pycache__|site-packages|node_modules|wandb|outputs|multirun")
-_Code = tuple[tuple[ImageId, ...], str]
-"""The layers above a job's image, and its directory."""
+_Code = tuple[tuple[ImageId, ...], str, tuple[str, ...]]
+"""The layers above a job's image, its directory, and the paths that the caller may not see."""
 
 
 @dataclass(frozen=True)
@@ -83,11 +83,13 @@ class SettingsFiles:
 
     async def _listing(self, code: _Code) -> dict[str, Node]:
         if (files := self._listings.get(code)) is None:
-            layers, directory = code
+            layers, directory, hidden = code
             files = {}
             for layer in reversed(layers):
                 await self.fs.have_index(layer)
                 await asyncio.to_thread(self._add_layer, files, layer, directory)
+            withheld = tuple(f"{each}/" for each in hidden)
+            files = {p: e for p, e in files.items() if not f"{directory}/{p}/".startswith(withheld)}
             if len(self._listings) >= CODES_MAX:
                 del self._listings[next(iter(self._listings))]
             self._listings[code] = files
@@ -114,7 +116,8 @@ class SettingsFiles:
 
 
 def _code_of(run: Run) -> _Code:
-    return tuple(run.row.layers[:-1]), run.row.program.directory
+    program, is_owner = run.row.program, run.shows_variables
+    return tuple(run.row.layers[:-1]), program.directory, () if is_owner else program.ignored_by_git
 
 
 def _changed(listings: Sequence[dict[str, Node]]) -> list[str]:

@@ -34,6 +34,7 @@ class IgnoreRules:
         self._own: dict[str, tuple[Rule, ...]] = {}
         self._of_git: dict[str, _OfGit] = {}
         self._listed: dict[str, bool] = {}
+        self._in_ignored: dict[str, bool] = {}
 
     def verdict(self, path: str, *, is_directory: bool) -> bool | None:
         """Return whether a path is left out, or None if nothing is said about it.
@@ -47,9 +48,22 @@ class IgnoreRules:
         own = job_ignore.verdict(self._own_rules(directory), path, is_directory=is_directory)
         if own is not None or not self._obeys_git:
             return own
-        paths, rules = self._git_rules(directory)
-        is_ignored = job_ignore.verdict(rules or (), path, is_directory=is_directory)
-        return True if path in paths or is_ignored else None
+        return True if self._git_verdict(path, is_directory=is_directory) else None
+
+    def _git_verdict(self, path: str, *, is_directory: bool) -> bool:
+        paths, rules = self._git_rules(_parent(path))
+        return path in paths or bool(
+            job_ignore.verdict(rules or (), path, is_directory=is_directory)
+        )
+
+    def is_ignored_by_git(self, local: str, *, is_directory: bool) -> bool:
+        """Return whether git ignores an absolute path, whatever ``.hostdignore`` says."""
+        path = local.replace(os.sep, "/").rstrip("/")
+        if self.root.startswith(f"{path}/") or (above := _parent(path)) == f"{path}/":
+            return False
+        if above not in self._in_ignored:
+            self._in_ignored[above] = self.is_ignored_by_git(above, is_directory=True)
+        return self._in_ignored[above] or self._git_verdict(path, is_directory=is_directory)
 
     def leaves_out(self, local: str) -> bool:
         """Return whether an absolute path is left out, by itself or with a directory above it."""

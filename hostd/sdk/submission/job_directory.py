@@ -54,6 +54,10 @@ class JobFiles(LocalCopy):
         """Of the regular files, by their paths in the container."""
         self.times_ns: dict[str, int] = {}
         """When each entry was changed, by the same paths."""
+        self.has_met_git = False
+        """The directory has a repository or a ``.gitignore`` somewhere, or a link into one."""
+        self.followed_links: set[str] = set()
+        """The entries that may have the content of a link's target."""
         self._entries: dict[str, Entry] = {}
         self._mounts = mounts
         self._warn = warn
@@ -123,6 +127,7 @@ class JobFiles(LocalCopy):
         if script.converted is not None and (known is None or known.data is None):
             self._warn(f"saved for Windows, sent as UTF-8 with LF: {script.path}")
         announce_path(script.path)
+        self.followed_links.add(remote)
         status = os.stat(path)
         mode = upload_mode(path, status) & 0o777 | (0o100 if is_program else 0)
         self._put(Entry(remote, path, mode=mode, data=script.converted), status)
@@ -181,6 +186,7 @@ class JobFiles(LocalCopy):
 
     def _read(self, directory: Found) -> None:
         for found in walk(directory):
+            self.has_met_git |= found.name in (".git", ".gitignore")
             if self._is_ignored(found):
                 continue
             if not is_utf8(path := found.path):
@@ -210,6 +216,9 @@ class JobFiles(LocalCopy):
             status = os.stat(path)
         except FileNotFoundError:
             return  # Deleted since the directory was listed.
+        if found.is_link:
+            self.followed_links.add(remote)
+            self.has_met_git |= repository_of(found.real_path()) is not None
         mode = upload_mode(path, status) & 0o777
         if stat.S_ISDIR(status.st_mode):
             self._put(Entry(remote, path, "dir", mode), status)

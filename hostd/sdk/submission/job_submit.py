@@ -63,6 +63,7 @@ def submit(
     """
     from hostd.sdk.projects.building import build, look_up
     from hostd.sdk.submission.job_git import git_state
+    from hostd.sdk.submission.job_private import ignored_by_git
     from hostd.sdk.submission.job_source import JobSource
     from hostd.sdk.work_needs import WorkNeeds
 
@@ -71,6 +72,9 @@ def submit(
     checked = _post(client, job, routes.submit_job(body=request, dry_run=True), timeout_s)
     notes: list[str] = []
     request["git"] = git_state(job.files, notes.append, is_in_place=job.is_in_place)
+    attached = (entry for each in job.image.attached for entry in each.entries())
+    if ignored := ignored_by_git(job.files, notes.append, attached):
+        request["ignored_by_git"] = ignored
     unbuilt = None
     if not job.options["workspace"]:
         find = look_up if checked["takes_recipe"] else build

@@ -176,6 +176,7 @@ def _code(
     """Upload the current directory, and return the fields that name it."""
     from hostd.sdk.submission.job_directory import DIRECTORY, SCRIPT_DIRECTORY, JobFiles
     from hostd.sdk.submission.job_git import git_state
+    from hostd.sdk.submission.job_private import ignored_by_git
     from hostd.sdk.submission.job_script import SUFFIXES, find_script, script_position
     from hostd.sdk.upload import Contents
 
@@ -209,7 +210,11 @@ def _code(
     size_bytes = sum(files.sizes.values())
     with contents.uploading(client, observer, size_bytes) as upload, contents.remembering(root):
         source = contents.describe(files.entries(), upload)
-    return {"source": source, "times_ns": files.times_ns, "git": git_state(files, warn)}
+    fields: dict[str, Any] = {"source": source, "times_ns": files.times_ns}
+    fields["git"] = git_state(files, warn)
+    if ignored := ignored_by_git(files, warn):
+        fields["ignored_by_git"] = ignored
+    return fields
 
 
 def _mount_paths(client: Client, job_id: str) -> list[str]:

@@ -34,6 +34,8 @@ class VolumeCopy(msgspec.Struct, frozen=True, kw_only=True):
     image_id: ImageId
     entries: int
     size_bytes: int
+    of_image_id: ImageId | None = None
+    """The image of that version, if the copy lacks some of its files."""
 
 
 class AddReplay(jobs.AddJob, frozen=True, kw_only=True):
@@ -52,7 +54,8 @@ def _add(db: sqlite3.Connection, index: int, job: AddReplay) -> None:
         f"SELECT 1 FROM job_volumes WHERE (job_id, volume_id, image_id) = (?, ?, ?) AND {IS_STORED}"  # noqa: S608
     )
     for copy in job.copies:
-        if not db.execute(is_there, (job.original, copy.of_id, copy.image_id)).fetchone():
+        version = copy.of_image_id or copy.image_id
+        if not db.execute(is_there, (job.original, copy.of_id, version)).fetchone():
             text = f"version {copy.of_version} of volume {copy.of_name} has just been dropped"
             raise Reject(NotFoundError(text))
     check_owners_quota(db, job.user_id, sum(each.size_bytes for each in job.copies if each.name))
