@@ -18,13 +18,17 @@ from hostd.model.builds import BuildInfo
 from hostd.model.jobs import JobDetails, JobInfo
 from hostd.model.slurm import SlurmTask
 from hostd.model.work import WorkInfo
+from hostd.shared.addresses import hide_passwords
 from hostd.store.access.rule import Thing
 
 
 def job_for[J: JobInfo](request: web.Request, job: J) -> J:
     """Return a job as who asks may see it."""
-    if may_access(request, things.of_job_info(job), "see"):
+    thing = things.of_job_info(job)
+    if may_access(request, thing, "own"):
         return job
+    if may_access(request, thing, "see"):
+        return replace(job, command=[hide_passwords(each) for each in job.command])
     shown = replace(job, command=[], progress=None, warnings=[], is_withheld=True)
     if job.state == "running":
         where = f" on {', '.join(job.hosts)}" if job.hosts else ""
@@ -57,7 +61,7 @@ def _end_of(job: JobInfo) -> str:
 def slurm_task_for(request: web.Request, task: SlurmTask, job: Thing) -> SlurmTask:
     """Return a task of a job as who asks may see it."""
     if may_access(request, job, "see"):
-        return task
+        return replace(task, command=hide_passwords(task.command))
     why = task.why if task.state == "PENDING" else ""
     return replace(
         task, command="", comment="", directory="", stdin="", stdout="", stderr="", why=why
