@@ -92,13 +92,14 @@ def command(
 def _path(settings: Settings, ref: str) -> str:
     from hostd.sdk.context import environment_of
 
-    app, _, name = ref.partition(".")
+    owner, slash, bare = ref.rpartition("/")
+    app, _, name = bare.partition(".")
     if not app or not name:
         raise click.UsageError(f"{ref!r} is not APP.FUNCTION; hostctl calls looks at calls")
     if "." in name:  # Names of apps may have dots, too.
         names = [each["name"] for each in settings.request("GET", "/api/v1/apps")["items"]]
-        app = max((each for each in names if ref.startswith(f"{each}.")), key=len, default=app)
-    parts = (environment_of(None), app, ref[len(app) + 1 :])
+        app = max((each for each in names if bare.startswith(f"{each}.")), key=len, default=app)
+    parts = (environment_of(None), owner + slash + app, bare[len(app) + 1 :])
     return "/api/v1/call/" + "/".join(quote(part, safe="") for part in parts)
 
 

@@ -24,7 +24,9 @@ def _find(settings: Settings, ref: str) -> str:
     """The id of a function that is named by id or as APP.FUNCTION."""
     if ref.startswith("fu-"):
         return ref
-    app, dot, name = ref.partition(".")
+    owner, slash, bare = ref.rpartition("/")  # Names of users may have dots.
+    app, dot, name = bare.partition(".")
+    app = owner + slash + app
     if not dot:
         raise click.UsageError(f"{ref!r} is neither APP.FUNCTION nor an id")
     record = settings.request("GET", f"/api/v1/apps/{app_id(settings, app)}")

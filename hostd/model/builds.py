@@ -31,3 +31,5 @@ class BuildInfo(Reply, frozen=True, kw_only=True):
     hint: str = ""
     output: list[str] = []
     """The last lines of the step that runs or has failed."""
+    is_withheld: bool = False
+    """It is a colleague's, so its steps, error and output are left out."""

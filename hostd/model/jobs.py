@@ -460,6 +460,8 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     """The job whose schedule has queued it."""
     is_withheld: bool = False
     """It is not shared with the caller, so its command, errors and progress are left out."""
+    access: Access = "own"
+    """What the caller may do with it."""
 
 
 class JobDetails(JobInfo, frozen=True, kw_only=True):
@@ -490,8 +492,6 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     """Its owner has named the caller as a reader, which lets a viewer open it too."""
     is_shared_with_you: bool = False
     """The job is another user's, who has let the caller read it."""
-    access: Access = "own"
-    """What the caller may do with it."""
     attempts: list[JobAttemptInfo]
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []

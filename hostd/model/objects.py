@@ -10,7 +10,7 @@ from msgspec import Meta
 from hostd.model.base import AbsolutePath, DigestText, EnvMap, Name, OwnedName, Record, Reply
 from hostd.model.files import SourceFile
 from hostd.model.live_volumes import LiveSettings
-from hostd.model.sharing import Grant
+from hostd.model.sharing import Access, Grant
 
 ObjectKind = Literal["dict", "queue", "secret", "volume"]
 
@@ -70,6 +70,8 @@ class ObjectInfo(Reply, frozen=True, kw_only=True):
     is_protected: bool = False
     """It is shared, but only for reading."""
     shared_with: list[Grant] = []
+    access: Access = "own"
+    """What the caller may do with it."""
     is_live: bool = False
     """The volume is a directory that all work shares, and not a series of commits."""
     kept_until_us: int | None = None
@@ -240,6 +242,8 @@ class SecretInfo(Reply, frozen=True, kw_only=True):
     owner: str = ""
     is_private: bool = False
     shared_with: list[Grant] = []
+    access: Access = "own"
+    """What the caller may do with it."""
 
 
 VolumePath = Annotated[str, Meta(min_length=1, max_length=4096, pattern=r"^[^\0]*$")]

@@ -63,6 +63,8 @@ class SharingInfo(Reply, frozen=True, kw_only=True):
     name: str
     owner: str
     """A thing without an owner belongs to everybody."""
+    environment: str = "main"
+    """Of a volume, dict, queue or secret, whose name only counts there."""
     access: Access
     """What the person who asks may do with it."""
     shared_with: list[Grant]

@@ -10,7 +10,7 @@ from __future__ import annotations
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.ownership import may_access
+from hostd.api.auth.ownership import access_to, may_access
 from hostd.api.auth.parts import auth_parts
 from hostd.control.access import things
 from hostd.model import AppInfo, CallDetails, CallInfo, ContainerInfo
@@ -24,12 +24,12 @@ from hostd.store.access.rule import Thing
 
 def job_for[J: JobInfo](request: web.Request, job: J) -> J:
     """Return a job as who asks may see it."""
-    thing = things.of_job_info(job)
-    if may_access(request, thing, "own"):
-        return job
-    if may_access(request, thing, "see"):
-        return replace(job, command=[hide_passwords(each) for each in job.command])
-    shown = replace(job, command=[], progress=None, warnings=[], is_withheld=True)
+    access = access_to(request, things.of_job_info(job))
+    if access == "own":
+        return job if job.access == access else replace(job, access=access)
+    if access != "none":
+        return replace(job, command=[hide_passwords(each) for each in job.command], access=access)
+    shown = replace(job, command=[], progress=None, warnings=[], is_withheld=True, access=access)
     if job.state == "running":
         where = f" on {', '.join(job.hosts)}" if job.hosts else ""
         shown = replace(shown, reason=f"it runs{where}", remark="")
@@ -91,7 +91,7 @@ def build_for(request: web.Request, build: BuildInfo) -> BuildInfo:
     """Return a build as who asks may see it."""
     if may_access(request, things.of_build(auth_parts(request).store, build), "see"):
         return build
-    return replace(build, steps=[], error="", hint="", output=[])
+    return replace(build, steps=[], error="", hint="", output=[], is_withheld=True)
 
 
 def container_for(request: web.Request, container: ContainerInfo) -> ContainerInfo:

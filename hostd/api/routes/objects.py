@@ -5,24 +5,30 @@ from __future__ import annotations
 from typing import get_args
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, caller_of, check_may, identity_of
 from hostd.api.auth.border import check_environment, own_object, unguarded
 from hostd.api.auth.names import note_owner, warn_of_shared_namesake
-from hostd.api.auth.ownership import check_use, given_objects, may_use
+from hostd.api.auth.ownership import access_to, check_use, given_objects, may_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.links.grace import grace_of
 from hostd.api.route import route
 from hostd.api.routes.events import note_change
+from hostd.control.access import things
 from hostd.control.objects.objects import PREFIXES, Objects, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
-from hostd.store import Store
+from hostd.store import ObjectRow, Store
 from hostd.store.files import served_weights
 from hostd.store.pipelines.pipeline_jobs import INPUT_PREFIX
 
 OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of this environment"))
+
+
+def _info(store: Store, request: web.Request, row: ObjectRow) -> ObjectInfo:
+    return replace(object_info(store, row), access=access_to(request, things.of_object(row)))
 
 
 @route(
@@ -55,7 +61,7 @@ async def create_object(
             await warn_of_shared_namesake(store, request, row)
     if wanted.name is None and (grace_s := grace_of(request)):
         await objects.keep([row.id], grace_s)
-    return object_info(store, row)
+    return _info(store, request, row)
 
 
 @route("GET /objects", public=True, query=OF_KIND, containers=unguarded, state_only=True)
@@ -68,7 +74,7 @@ async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
     rows = await store.objects.all(kind, environment)
     rows = [row for row in rows if not row.name.startswith(INPUT_PREFIX)]
     rows = [row for row in rows if row.owner_name != served_weights.OWNER]
-    return [object_info(store, row) for row in rows if may_use(request, row)]
+    return [_info(store, request, row) for row in rows if may_use(request, row)]
 
 
 @route(
@@ -80,7 +86,7 @@ async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
 )
 async def show_object(store: Store, request: web.Request) -> ObjectInfo:
     """Show an object."""
-    return object_info(store, await required(store, request.match_info["id"]))
+    return _info(store, request, await required(store, request.match_info["id"]))
 
 
 @route(

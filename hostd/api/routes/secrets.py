@@ -8,7 +8,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, owner_of
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
 from hostd.api.auth.names import note_owner, warn_of_shared_namesake
-from hostd.api.auth.ownership import may_use
+from hostd.api.auth.ownership import access_to, may_use
 from hostd.api.route import reply, route
 from hostd.control.access import things
 from hostd.control.access.sharing import Sharing
@@ -21,7 +21,7 @@ from hostd.store.access import rule
 from hostd.store.objects import missing
 
 
-def _info(store: Store, row: SecretRow, named: ObjectRow) -> SecretInfo:
+def _info(store: Store, request: web.Request, row: SecretRow, named: ObjectRow) -> SecretInfo:
     shown = object_info(store, named)
     return SecretInfo(
         id=row.id,
@@ -33,14 +33,15 @@ def _info(store: Store, row: SecretRow, named: ObjectRow) -> SecretInfo:
         owner=named.owner_name,
         is_private=shown.is_private,
         shared_with=shown.shared_with,
+        access=access_to(request, things.of_object(named)),
     )
 
 
-async def _show(store: Store, secret_id: str) -> web.Response:
+async def _show(store: Store, request: web.Request, secret_id: str) -> web.Response:
     row, named = await store.secrets.find(secret_id), await store.objects.find(secret_id)
     if row is None or named is None:
         raise missing("secret", secret_id)
-    return reply(_info(store, row, named))
+    return reply(_info(store, request, row, named))
 
 
 @route(
@@ -70,7 +71,7 @@ async def put_secret(
     secret = things.of_object(row)
     if wanted.is_shared and not rule.allows(store, secret, LAB, "read"):
         await sharing.change(secret, SharingChange(access="read"), owner_of(request))
-    return await _show(store, secret_id)
+    return await _show(store, request, secret_id)
 
 
 @route(
@@ -98,7 +99,7 @@ async def list_secrets(store: Store, request: web.Request) -> list[SecretInfo]:
     rows = await store.secrets.all(environment)
     named = {row.id: row for row in await store.objects.all("secret", environment)}
     usable = [row for row in rows if row.id in named and may_use(request, named[row.id])]
-    return [_info(store, row, named[row.id]) for row in usable]
+    return [_info(store, request, row, named[row.id]) for row in usable]
 
 
 @route(
@@ -109,6 +110,6 @@ async def list_secrets(store: Store, request: web.Request) -> list[SecretInfo]:
     state_only=True,
     rule=owner_rules.object_user,
 )
-async def show_secret(store: Store, secret_id: str) -> web.Response:
+async def show_secret(store: Store, request: web.Request, secret_id: str) -> web.Response:
     """Show a secret without its values."""
-    return await _show(store, secret_id)
+    return await _show(store, request, secret_id)

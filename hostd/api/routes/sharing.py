@@ -22,6 +22,7 @@ def _info(store: Store, request: web.Request, thing: Thing) -> SharingInfo:
         kind=thing.kind,
         name=thing.name,
         owner=thing.owner,
+        environment=thing.environment,
         access=access,
         shared_with=[] if access == "none" else grants_of(store, thing),
     )

@@ -191,6 +191,7 @@ class BuildInfo(TypedDict):
     error: str
     hint: str
     output: list[str]
+    is_withheld: bool
 
 class BuildStepInfo(TypedDict):
     text: str
@@ -949,6 +950,7 @@ class JobDetails(TypedDict):
     schedule: Schedule | None
     template_id: str
     is_withheld: bool
+    access: Literal["change", "none", "own", "read", "see"]
     image_id: str
     directory: str
     env: list[str]
@@ -969,7 +971,6 @@ class JobDetails(TypedDict):
     allow_submit: bool
     is_shared_by_name: bool
     is_shared_with_you: bool
-    access: Literal["change", "none", "own", "read", "see"]
     attempts: list[JobAttemptInfo]
     task_states: list[tuple[Literal["cancelled", "failed", "held", "queued", "running", "succeeded"], str]]
     causes: list[FailureCause]
@@ -1046,6 +1047,7 @@ class JobInfo(TypedDict):
     schedule: Schedule | None
     template_id: str
     is_withheld: bool
+    access: Literal["change", "none", "own", "read", "see"]
 
 class JobInput(TypedDict):
     job: str
@@ -1285,6 +1287,7 @@ class ObjectInfo(TypedDict):
     is_private: bool
     is_protected: bool
     shared_with: list[Grant]
+    access: Literal["change", "none", "own", "read", "see"]
     is_live: bool
     kept_until_us: int | None
     notes: list[str]
@@ -1590,6 +1593,7 @@ class SecretInfo(TypedDict):
     owner: str
     is_private: bool
     shared_with: list[Grant]
+    access: Literal["change", "none", "own", "read", "see"]
 
 class ServedModelInfo(TypedDict):
     id: str
@@ -1639,6 +1643,7 @@ class SharingInfo(TypedDict):
     kind: str
     name: str
     owner: str
+    environment: str
     access: Literal["change", "none", "own", "read", "see"]
     shared_with: list[Grant]
     notes: list[str]
