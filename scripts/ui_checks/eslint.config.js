@@ -6,7 +6,7 @@ import globals from "globals";
 const UNCHECKED = [
   "ui/app.js", "ui/lib/action.js", "ui/lib/api.js", "ui/lib/chart.js", "ui/lib/files.js", "ui/lib/fmt.js", "ui/lib/icons.js",
   "ui/lib/inputs.js", "ui/lib/jobs.js", "ui/lib/live.js", "ui/lib/logview.js", "ui/lib/overlap.js", "ui/lib/owners.js", "ui/lib/page.js",
-  "ui/lib/palette.js", "ui/lib/problems.js", "ui/lib/router.js", "ui/lib/session.js", "ui/lib/sharing.js", "ui/lib/strip.js",
+  "ui/lib/palette.js", "ui/lib/problems.js", "ui/lib/router.js", "ui/lib/session.js", "ui/lib/strip.js",
   "ui/lib/table.js", "ui/lib/terminal.js", "ui/lib/timeline.js", "ui/lib/toast.js", "ui/lib/top.js", "ui/lib/tryit.js",
   "ui/lib/waterfall.js", "ui/pages/admin.js", "ui/pages/app.js", "ui/pages/apps.js", "ui/pages/build.js", "ui/pages/builds.js",
   "ui/pages/call.js", "ui/pages/calls.js", "ui/pages/cloud.js", "ui/pages/container.js", "ui/pages/containers.js", "ui/pages/endpoints.js",
@@ -27,7 +27,7 @@ export default [
     },
   },
   {
-    files: ["ui/pages/*/*.js", "ui/pages/welcome.js", "ui/lib/{drivers,form,my_work,navigation,new_job}.js"],
+    files: ["ui/pages/*/*.js", "ui/pages/welcome.js", "ui/lib/{access,attachments,drivers,form,my_work,navigation,new_job,sharing}.js"],
     rules: { "max-len": ["error", 100] },
   },
 ];

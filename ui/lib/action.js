@@ -16,10 +16,16 @@ import { toast } from "./toast.js";
  * run: makes the requests itself, in place of method, path and body
  */
 
+/** Why this person can change nothing now; empty: they can. @param {string} role the least that may do it */
+export const obstacleTo = (role) => refusal(role) || (lost.value && `${lost.value}: nothing can be changed`);
+
+/** The error of a dialog's request, if it has one. @param {{error: any}} props */
+export const Refused = ({ error }) => (error ? html`<p role="alert"><span class="state bad">✕ ${error.message}</span><br /><small><${Hint} hint=${error.hint} code=${error.code} status=${error.status} /></small></p>` : null);
+
 /** @param {ActionProps} props */
 export function Action(props) {
   const [open, setOpen] = useState(false);
-  const reason = props.disabled || refusal(props.needs ?? "user") || (lost.value && `${lost.value}: nothing can be changed`);
+  const reason = props.disabled || obstacleTo(props.needs ?? "user");
   const click = () => (props.what ? setOpen(true) : perform(props));
   return html`<button class=${props.danger ? "danger" : ""} disabled=${!!reason} title=${reason} onClick=${click}>${props.text}</button>
     ${open ? html`<${Question} ...${props} close=${() => setOpen(false)} />` : null}`;
@@ -60,7 +66,7 @@ function Question(props) {
       ${props.children}
       ${props.typed ? html`<label>Type <strong>${props.typed}</strong> to confirm <input value=${typed} onInput=${(/** @type {any} */ e) => setTyped(e.target.value)} autofocus /></label>` : null}
       ${props.command ? html`<p class="muted">On a command line: <code>${props.command}</code></p>` : null}
-      ${error ? html`<p role="alert"><span class="state bad">✕ ${error.message}</span><br /><small><${Hint} hint=${error.hint} code=${error.code} status=${error.status} /></small></p>` : null}
+      <${Refused} error=${error} />
       <menu>
         <button type="button" class="quiet" onClick=${props.close}>Back</button>
         <button class=${props.danger ? "danger" : "primary"} disabled=${busy || (!!props.typed && typed !== props.typed)}>${props.text}</button>

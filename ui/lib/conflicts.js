@@ -1,14 +1,16 @@
 // The lost files of a volume, and the warnings of jobs and workspaces that lead to them.
 import { html } from "../vendor/preact.js";
+import { lacks } from "./access.js";
 import { Action } from "./action.js";
 import { bytes, digits, moment } from "./fmt.js";
+import { notYours, typedName } from "./owners.js";
 import { Empty, Loaded } from "./page.js";
 import { Table } from "./table.js";
 
 /** @type {Record<string, string>} */
 const CAUSES = { replaced: "replaced by", deleted: "deleted by", late: "committed after a newer file of", over_quota: "over the quota" };
 const CRASH = /counts? as succeeded, but/;
-const COMMAND = /(hostctl volume conflicts [\w.-]+)/;
+const COMMAND = /(hostctl volume conflicts [\w./@-]*[\w-])/;
 
 /** Shows what a job or a workspace has lost, and what a workspace's options lack. @param {{of: {warnings?: string[], notices?: string[]}}} props */
 export function Warnings({ of }) {
@@ -25,8 +27,9 @@ function author({ owner, title, work_id }) {
   return work_id.startsWith("fc-") ? html`<a href=${`/jobs/${work_id}`}>${text}</a>` : text;
 }
 
-/** Lists the kept copies. @param {{id: string, name: string, shown: any}} props */
-export function Conflicts({ id, name, shown }) {
+/** Lists the kept copies. @param {{volume: api.ObjectInfo, shown: any}} props */
+export function Conflicts({ volume, shown }) {
+  const [id, name] = [volume.id, typedName(volume)];
   const file = (/** @type {any} */ each) => html`<a href=${`/api/v1/volumes/${id}/content?conflict=${each.id}&path=${encodeURIComponent(each.path)}`}
     download=${each.path.split("/").at(-1)} title=${`Download the lost copy of ${each.path}`}>${each.path}</a>`;
   const columns = [
@@ -35,7 +38,7 @@ export function Conflicts({ id, name, shown }) {
     { name: "Written by", of: (/** @type {any} */ each) => author(each.written_by) },
     { name: "What happened", wide: true, of: (/** @type {any} */ each) => html`${CAUSES[each.kind]} ${each.kind === "over_quota" ? "" : author(each.lost_to)}` },
     { name: "Kept until", wide: true, right: true, of: (/** @type {any} */ each) => moment(each.expires_at_us).slice(0, 16) },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Discard" danger method="DELETE" path=${`/volumes/${id}/conflicts/${each.id}`}
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Discard" danger method="DELETE" path=${`/volumes/${id}/conflicts/${each.id}`} disabled=${lacks(volume, "own") && notYours(each.written_by.owner || volume.owner)}
       what=${`Discard the lost copy of ${each.path || "these files"}?`} consequence="It cannot be fetched afterwards." done="The copy is discarded" command=${`hostctl volume conflicts ${name} ${each.id} --discard`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`

@@ -1,8 +1,8 @@
 // Why a running job is slow or hangs, and on request its Python stacks.
 import { html, useState } from "../vendor/preact.js";
+import { lacks } from "./access.js";
 import { APIError, request } from "./api.js";
 import { useResource } from "./live.js";
-import { notYours } from "./owners.js";
 import { Loaded } from "./page.js";
 import { refusal } from "./session.js";
 
@@ -15,7 +15,7 @@ const SHOWN_ELSEWHERE = /^(progress: |hint: hostctl explain --stacks )/;
 export function Diagnosis({ job }) {
   const shown = useResource(`/explain/${job.id}`, "metrics");
   const running = job.attempts.filter((each) => each.outcome === "running");
-  const refused = notYours(job.owner) || refusal("user");
+  const refused = lacks(job, "own") || refusal("user");
   /** @param {api.Explanation} explanation */
   const draw = ({ lines }) => html`<ul class="whole">
     ${lines.filter((line) => !SHOWN_ELSEWHERE.test(line)).map((line) => html`<li>${line}</li>`)}

@@ -69,3 +69,6 @@ export function stepText(step) {
     return step;
   }
 }
+
+/** As it would be typed. @param {string[]} words */
+export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");

@@ -1,8 +1,10 @@
 // The form that changes a job: one that has ended is queued again, and of one that runs only the limits can change.
 import { html, useState } from "../vendor/preact.js";
+import { allows, lacks } from "./access.js";
 import { Action } from "./action.js";
-import { commandLine, tellNotes } from "./jobs.js";
-import { notYours, whose } from "./owners.js";
+import { commandLine } from "./fmt.js";
+import { tellNotes } from "./jobs.js";
+import { whose } from "./owners.js";
 
 /** Splits a line as a shell does; the inverse of commandLine. What only a shell can do is refused. @param {string} line */
 export function wordsOf(line) {
@@ -71,27 +73,28 @@ export function ChangeJob({ job }) {
   const shown = { ...fieldsOf(job), ...edits };
   const bound = (/** @type {string} */ key) => ({ value: shown[key], onInput: (/** @type {any} */ e) => setEdits({ ...edits, [key]: e.target.value }) });
   const number = (/** @type {string} */ label, /** @type {string} */ key, /** @type {object} */ more) => html`<label>${label} <input type="number" required min="0" step="any" ...${more} ...${bound(key)} /></label>`;
+  const hasCode = !runs && allows(job, "own");
   const scope = isTask ? " Only this task gets the changes." : job.array ? " All tasks of the array get the changes." : "";
   const thing = isTask ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`;
   const consequence = runs ? "While it runs, only these can change."
     : !hasEnded ? "It keeps its id and goes on waiting."
     : "It keeps its id, and begins with the files that it has written.";
-  return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"} what=${`Change ${whose(job.owner, thing)}`} consequence=${consequence + scope} disabled=${notYours(job.owner)}
+  return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"} what=${`Change ${whose(job.owner, thing)}`} consequence=${consequence + scope} disabled=${lacks(job, "change")}
     path=${`/jobs/${job.id}/update`} body=${() => updateOf(job, edits)} done=${`${job.name} is ${hasEnded ? "queued" : "changed"}`} after=${(/** @type {any} */ reply) => (setEdits({}), tellNotes(reply))}
     command=${commandOf(job, edits)}>
-    ${runs ? null : html`<label>Command <textarea class="mono" required rows="2" spellcheck=${false} ...${bound("command")}></textarea></label>`}
+    ${!hasCode ? null : html`<label>Command <textarea class="mono" required rows="2" spellcheck=${false} ...${bound("command")}></textarea></label>`}
     <div style=${{ display: "grid", gridTemplateColumns: "1fr 1fr", columnGap: "14px" }}>
       ${runs ? null : html`${number(job.nodes ? "GPUs of each node" : "GPUs", "gpus", { max: 99, step: 1 })}<label>GPU type <input placeholder="any" ...${bound("kind")} /></label>
         ${number("Cores", "cpu", { min: 0.001 })}${number("Memory in GiB", "memory", { required: !!job.memory_mib, placeholder: "default" })}${job.nodes ? number("Nodes", "nodes", { min: 1, step: 1 }) : null}`}
       ${number("Time limit in hours", "hours", {})}${number("Retries", "retries", { max: 100, step: 1 })}
     </div>
-    ${runs ? null : html`<label>Variables to set <textarea class="mono" rows="1" placeholder="NAME=VALUE" spellcheck=${false} ...${bound("env")}></textarea></label>`}
+    ${!hasCode ? null : html`<label>Variables to set <textarea class="mono" rows="1" placeholder="NAME=VALUE" spellcheck=${false} ...${bound("env")}></textarea></label>`}
   <//>`;
 }
 
 /** Deletes the files of an ended job or task. @param {{job: any}} props job: its details */
 export function PurgeFiles({ job }) {
   const thing = job.id.includes("_") ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`;
-  return html`<div class="toolbar"><${Action} text="Delete files" danger what=${`Delete the files of ${whose(job.owner, thing)}?`} disabled=${notYours(job.owner)}
+  return html`<div class="toolbar"><${Action} text="Delete files" danger what=${`Delete the files of ${whose(job.owner, thing)}?`} disabled=${lacks(job, "own")}
     consequence="Its numbers and its log stay. The files cannot be brought back." path=${`/jobs/${job.id}/purge-files`} after=${tellNotes} command=${`hostctl job purge --files ${job.id}`} /></div>`;
 }

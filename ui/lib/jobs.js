@@ -1,22 +1,25 @@
 // What the queue and a job's page both say of a job, and what can be done to it.
 import { html, useEffect, useState } from "../vendor/preact.js";
+import { lacks } from "./access.js";
 import { Action } from "./action.js";
 import { bytes, count, duration } from "./fmt.js";
-import { notYours, whose } from "./owners.js";
+import { whose } from "./owners.js";
 import { go } from "./router.js";
 import { toast } from "./toast.js";
 
+export { commandLine } from "./fmt.js";
+
 /** Whether a call, or the app of one, is a job: its function's id has the same digits. @param {string} id @param {string} [functionId] */
 export const isJob = (id, functionId = "") => id.split("_")[0].slice(2) === functionId.slice(2);
+
+/** The id by which an app is shared, which is that of its job if it has one. @param {string} appId @param {string} [functionId] */
+export const sharedId = (appId, functionId) => (isJob(appId, functionId) ? `fc${appId.slice(2)}` : appId);
 
 /** @param {any} call */
 export const pageOfCall = (call) => `/${isJob(call.id, call.function_id) ? "jobs" : "calls"}/${call.id}`;
 
 /** Leaves a page for that of a job, once it is known to be one. @param {string | false | undefined} id */
 export const useJobPage = (id) => useEffect(() => void (id && go(`/jobs/${id}`, { replace: true })), [id]);
-
-/** As it would be typed. @param {string[]} words */
-export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");
 
 /** Its state for people: one that runs and does nothing is stalled. @param {any} job */
 export const stateOfJob = (job) => (job.stalled_s ? "stalled" : job.schedule && !job.ended_at_us ? "scheduled" : job.state);
@@ -54,10 +57,10 @@ export function JobActions({ job }) {
   const [priority, setPriority] = useState(String(job.priority));
   const isTask = job.id.includes("_");
   const thing = whose(job.owner, isTask ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`);
-  const action = (/** @type {string} */ verb) => ({ key: verb, path: `/jobs/${job.id}/${verb}`, command: `hostctl job ${verb} ${job.id}`, disabled: notYours(job.owner) });
+  const action = (/** @type {string} */ verb) => ({ key: verb, path: `/jobs/${job.id}/${verb}`, command: `hostctl job ${verb} ${job.id}`, disabled: lacks(job, "change") });
   const has = (/** @type {string} */ state) => !isTask && (job.state === state || job.tasks[state] > 0);
   if (job.schedule) {
-    return job.ended_at_us ? null : html`<${Action} text="Run now" path=${`/schedules/${job.id}/run`} disabled=${notYours(job.owner)} done=${`A run of ${job.name} is due`} />
+    return job.ended_at_us ? null : html`<${Action} text="Run now" path=${`/schedules/${job.id}/run`} disabled=${lacks(job, "change")} done=${`A run of ${job.name} is due`} />
       <${Action} text="Cancel" danger ...${action("cancel")} what=${`End the schedule of ${thing}?`} done=${`The schedule of ${job.name} has ended`} consequence="No further run is queued." />`;
   }
   if (job.ended_at_us) {

@@ -37,6 +37,9 @@ export function keep(old, now) {
   return same ? old : now;
 }
 
+/** @param {any} error */
+const isRefusal = (error) => error?.status === 403;
+
 class Resource {
   /** @param {string} path @param {Topic[]} topics */
   constructor(path, topics) {
@@ -60,8 +63,8 @@ class Resource {
       const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, undefined, headers));
       this.shown.value = { data, error: undefined, at: Date.now(), loading: false };
     } catch (error) {
-      // What was there stays, with its age.
-      this.shown.value = { ...this.shown.peek(), error, loading: false };
+      // What was there stays, with its age, unless the person may no longer see it.
+      this.shown.value = { ...this.shown.peek(), ...(isRefusal(error) && { data: undefined }), error, loading: false };
     }
     this.busy = false;
     if (this.stale && this.users) this.refresh();
@@ -79,6 +82,8 @@ let heard = Date.now();
 export function changed(topics, noticedUs = Infinity) {
   for (const each of resources.values()) {
     if (!each.topics.some((topic) => topics.includes(topic))) continue;
+    // A refusal is asked again when its page is opened, or after the person's own change, but not at each notice.
+    if (noticedUs < Infinity && isRefusal(each.shown.peek().error)) continue;
     each.stale = true;
     each.noticedUs = Math.max(each.noticedUs, noticedUs);
     if (each.users) each.refresh();

@@ -2,11 +2,13 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "./action.js";
 import { APIError, problemOf, request } from "./api.js";
+import { useAttachments } from "./attachments.js";
+import { commandLine } from "./fmt.js";
 import { useResource } from "./live.js";
-import { notYours } from "./owners.js";
-import { who } from "./session.js";
 import { toast } from "./toast.js";
 import { WAIT_MS } from "./workspace_tools.js";
+
+export const PLAIN_DEBIAN = { steps: [{ op: "from", image: "debian_slim" }] };
 
 /** The same recipe as that of `hostctl workspace create`, so that both get one image. A test compares them. */
 const PACKAGES = "ca-certificates curl git iputils-ping less man-db nano openssh-client procps rsync sudo tmux vim-tiny bash coreutils findutils git-man grep sed tar";
@@ -27,22 +29,8 @@ export async function defaultImage(recipe = DEFAULT_RECIPE, work = { kind: "work
   throw new APIError(last.problem ?? { code: "unexpected", detail: "the build of the image broke off", hint: "try again", status: 0 });
 }
 
-/** Let the person tick volumes or secrets. Return those, and the fields. @param {string} path @param {string} title */
-function useChoice(path, title) {
-  /** @type {api.ObjectInfo[]} */
-  const all = useResource(path, "state").data?.items ?? [];
-  const offered = all.filter((each) => each.name && each.environment === "main" && !(each.is_private && each.owner !== who.value?.name));
-  const [ids, setIds] = useState(/** @type {string[]} */ ([]));
-  const toggle = (/** @type {string} */ id) => setIds(ids.includes(id) ? ids.filter((other) => other !== id) : [...ids, id]);
-  const fields = offered.length > 0 && html`<fieldset class="ticks"><legend>${title}</legend>
-    ${offered.map((each) => html`<label class="check"><input type="checkbox" checked=${ids.includes(each.id)} onChange=${() => toggle(each.id)} /> ${each.name}</label>`)}</fieldset>`;
-  return { chosen: offered.filter((each) => ids.includes(each.id)), fields };
-}
-
 export function NewWorkspace() {
-  const volumes = useChoice("/objects?kind=volume", "Volumes, which appear in /mnt");
-  const secrets = useChoice("/secrets", "Secrets");
-  const mounts = volumes.chosen.map((each) => ({ kind: "volume", volume_id: each.id, path: `/mnt/${each.name}`, read_only: !!(each.is_protected && notYours(each.owner)) }));
+  const attached = useAttachments();
   const images = (useResource("/images", "state").data?.items ?? []).filter((/** @type {any} */ each) => each.names.length);
   const [form, setForm] = useState({ name: "", image: "", cpu: "", memory: "" });
   const [isBuilding, setBuilding] = useState(false);
@@ -52,12 +40,12 @@ export function NewWorkspace() {
     setBuilding(!form.image);
     const chosen = images.find((/** @type {any} */ each) => each.names[0] === form.image);
     const image_id = chosen?.id ?? (await defaultImage().finally(() => setBuilding(false)));
-    const made = await request("POST", "/workspaces", { name: form.name, image_id, cpu: Number(form.cpu) || null, memory_mib: Math.round(Number(form.memory) * 1024) || null, use_for_jobs: isForJobs, mounts, secrets: secrets.chosen.map((each) => each.id) });
+    const made = await request("POST", "/workspaces", { name: form.name, image_id, cpu: Number(form.cpu) || null, memory_mib: Math.round(Number(form.memory) * 1024) || null, use_for_jobs: isForJobs, ...attached.wanted });
     // The list shows what the start waits for.
     request("POST", `/workspaces/${made.id}/start`, undefined, WAIT_MS).catch((error) => toast(error.message, { hint: error.hint, tone: "bad" }));
   };
   const options = [form.image && `--image ${form.image}`, form.cpu && `--cpu ${form.cpu}`, form.memory && `--memory ${form.memory}G`, isForJobs && "--use-for-jobs"];
-  options.push(...volumes.chosen.map((each, at) => `--volume ${each.name}${mounts[at].read_only ? ":ro" : ""}`), ...secrets.chosen.map((each) => `--secret ${each.name}`));
+  options.push(commandLine(attached.words));
   return html`<${Action} text="New workspace" what="New workspace" run=${create} command=${["hostctl workspace create", form.name || "NAME", ...options].filter(Boolean).join(" ")}
     consequence="It holds no GPU until a command or a notebook borrows one. The command line has more options, such as host directories.">
     <label>Name <input required maxlength="40" pattern="[a-z0-9]([a-z0-9\\-]*[a-z0-9])?" title="Small letters, digits and inner hyphens" ...${field("name")} /></label>
@@ -67,7 +55,7 @@ export function NewWorkspace() {
     </select></label>
     <label>Cores <input type="number" min="0.1" max="1024" step="any" placeholder="the lab's default" ...${field("cpu")} /></label>
     <label>Memory in GiB <input type="number" min="0.1" max="16384" step="any" placeholder="the lab's default" ...${field("memory")} /></label>
-    ${volumes.fields}${secrets.fields}
+    ${attached.fields}
     <label class="check"><input type="checkbox" checked=${isForJobs} onChange=${() => setForJobs(!isForJobs)} /> Jobs that are submitted in it get its packages and files</label>
     ${isBuilding ? html`<p role="status">Building the image. The first time in a lab, this takes about a minute.</p>` : null}
   <//>`;

@@ -1,5 +1,6 @@
 // Whose things are: in questions, in what may be changed, and as a filter of lists.
 import { html } from "../vendor/preact.js";
+import { commandLine } from "./fmt.js";
 import { query, setQuery } from "./router.js";
 import { hasOwnership, refusal, who } from "./session.js";
 
@@ -9,14 +10,16 @@ export const whose = (owner, thing) => `${owner || "everybody"}'s ${thing}`;
 /** Why this person may not change a thing of this owner; empty: they may. @param {string | undefined} owner */
 export const notYours = (owner) => (hasOwnership.value && owner && owner !== who.value?.name && refusal("operator") ? `only ${owner} and operators may do this` : "");
 
-/** Why this person may not read the files and the record of a job; empty: they may. @param {any} job */
-export const notShared = (job) => (job.is_shared_with_you ? "" : notYours(job.owner));
-
-/** Why this person may not open the content of a job: a viewer needs it shared by name. @param {any} job */
-export const notOpen = (job) => (job.is_shared_by_name ? "" : notShared(job) || refusal("user"));
-
 /** The name that means this very thing, although colleagues may have namesakes. @param {{name: string, owner?: string}} thing */
-export const fullName = ({ name, owner }) => (owner && owner !== who.value?.name ? `${owner}/${name}` : name);
+export const fullName = ({ name, owner }, user = who.value?.name) => (owner && owner !== user ? `${owner}/${name}` : name);
+
+/** @typedef {{id: string, name?: string, owner?: string, environment?: string}} Named */
+
+/** The words by which hostctl finds this very object. @param {Named} thing @param {string} [user] who types them */
+export const wordsFor = ({ id, name, owner, environment = "main" }, user) => (!name ? [id] : [fullName({ name, owner }, user), ...(environment === "main" ? [] : ["--env", environment])]);
+
+/** The same, as it is typed. @param {Named} thing */
+export const typedName = (thing) => commandLine(wordsFor(thing));
 
 export const isMine = () => query("mine") === "1";
 

@@ -1,6 +1,7 @@
 // Search and jump: pages, what the open page can do, and everything that has a name or id.
 import { html, signal, useEffect, useRef, useState } from "../vendor/preact.js";
 import { request } from "./api.js";
+import { fullName } from "./owners.js";
 import { go, pageOf } from "./router.js";
 
 /** Whether it is open. */
@@ -27,9 +28,9 @@ async function targets() {
   const calls = latest.filter((each) => each.kind === "call");
   return [
     ...latest.filter((each) => each.kind !== "call"),
-    ...apps.flatMap((/** @type {any} */ app) => (app.state === "stopped" ? [] : app.functions.map((/** @type {any} */ each) => ({ text: `${app.name}.${each.name}`, kind: "function", to: `/apps/${app.id}/${each.name}` })))),
+    ...apps.flatMap((/** @type {any} */ app) => (app.state === "stopped" ? [] : app.functions.map((/** @type {any} */ each) => ({ text: `${fullName(app)}.${each.name}`, kind: "function", to: `/apps/${app.id}/${each.name}` })))),
     ...hosts.map((/** @type {any} */ each) => ({ text: `${each.name}  ${each.id}`, kind: "host", to: `/hosts/${each.id}` })),
-    ...volumes.map((/** @type {any} */ each) => ({ text: `${each.name}  ${each.id}`, kind: "volume", to: `/volumes/${each.id}` })),
+    ...volumes.map((/** @type {any} */ each) => ({ text: `${fullName(each)}  ${each.id}`, kind: "volume", to: `/volumes/${each.id}` })),
     ...containers.map((/** @type {any} */ each) => ({ text: `${each.app}.${each.function}  ${each.id}`, kind: "container", to: each.page ?? `/containers/${each.id}` })),
     ...images.map((/** @type {any} */ each) => ({ text: `${each.names.join(", ") || each.title}  ${each.id}`, kind: "image", to: `/images/${each.id}` })),
     ...calls,

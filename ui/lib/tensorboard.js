@@ -1,23 +1,22 @@
 // The button that opens TensorBoard with the curves of a job. It does what `hostctl tensorboard` does.
 import { html, useState } from "../vendor/preact.js";
+import { lacks } from "./access.js";
 import { request } from "./api.js";
 import { useResource } from "./live.js";
-import { defaultImage } from "./new_workspace.js";
-import { notShared } from "./owners.js";
+import { defaultImage, PLAIN_DEBIAN } from "./new_workspace.js";
 import { Secret } from "./page.js";
 import { refusal } from "./session.js";
 import { toast } from "./toast.js";
 
 const WORKSPACE = "tensorboard";
 const IDLE_S = 3_600;
-const RECIPE = { steps: [{ op: "from", image: "debian_slim" }] };
 
 /** Choose the job, create the person's workspace if necessary, and return a link into it. @param {string} id */
 async function linkTo(id) {
   await request("PUT", "/tensorboard", { jobs: [id] });
   const { items } = await request("GET", "/workspaces");
   if (!items.some((/** @type {any} */ each) => each.name === WORKSPACE)) {
-    await request("POST", "/workspaces", { name: WORKSPACE, image_id: await defaultImage(RECIPE), idle_s: IDLE_S });
+    await request("POST", "/workspaces", { name: WORKSPACE, image_id: await defaultImage(PLAIN_DEBIAN), idle_s: IDLE_S });
   }
   return (await request("POST", `/workspaces/${WORKSPACE}/links`, { tool: "tensorboard" })).url;
 }
@@ -26,7 +25,7 @@ async function linkTo(id) {
 export function TensorBoard({ job }) {
   const access = useResource("/workspace-access").data;
   const [command, setCommand] = useState("");
-  const refused = refusal("user") || notShared(job);
+  const refused = refusal("user") || lacks(job, "read");
   const open = async () => {
     if (!access.is_direct) return setCommand(`hostctl tensorboard ${job.id}`);
     // Browsers allow a new tab only at the moment of the click.

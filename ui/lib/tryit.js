@@ -16,7 +16,7 @@ export function TryIt({ app, of }) {
     ${methods.length > 1 ? html`<label>Method <select value=${method} onChange=${(/** @type {any} */ e) => choose(e.target.value)}>${methods.map((each) => html`<option>${each}</option>`)}</select></label>` : null}
     <code><strong>${name}</strong>${signature.text}</code>
     ${signature.doc ? html`<p class="muted doc">${signature.doc}</p>` : null}
-    <${Form} key=${name} path=${`/call/${app.environment}/${app.name}/${name}`} parameters=${method ? [...signature.parameters, OF_CLASS] : signature.parameters} />
+    <${Form} key=${name} path=${`/call/${app.environment}/${encodeURIComponent(app.owner ? `${app.owner}/${app.name}` : app.name)}/${name}`} parameters=${method ? [...signature.parameters, OF_CLASS] : signature.parameters} />
   </div>`;
 }
 

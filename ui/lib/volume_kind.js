@@ -2,7 +2,7 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "./action.js";
 import { useResource } from "./live.js";
-import { notYours } from "./owners.js";
+import { notYours, typedName } from "./owners.js";
 import { Ago, Facts } from "./page.js";
 
 /** @typedef {{id: string, name: string, owner: string, is_live: boolean}} Volume */
@@ -56,7 +56,7 @@ export function ChangeKind({ volume }) {
     what=${`Change the kind of volume ${volume.name}?`} disabled=${notYours(volume.owner)}
     body=${() => ({ live: liveSettings(kind) })} done="Its kind is changed"
     consequence="It keeps its files and versions. No work may have it mounted."
-    command=${`hostctl volume convert ${volume.name}${flagOf(kind)}`}>
+    command=${`hostctl volume convert ${typedName(volume)}${flagOf(kind)}`}>
     <${KindChoice} kind=${kind} choose=${setKind} />
   <//>`;
 }

@@ -1,11 +1,12 @@
 import { html } from "../vendor/preact.js";
+import { PRIVATE } from "../lib/access.js";
 import { duration, stepText } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
 import { List, OWNER } from "../lib/table.js";
 
 /** @param {any} build */
-const last = (build) => build.steps.at(-1)?.text ?? build.error;
+const last = (build) => (build.is_withheld ? PRIVATE : build.steps.at(-1)?.text ?? build.error);
 
 const COLUMNS = [
   { name: "Build", by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => html`<a class="mono" href=${`/builds/${each.id}`}>${each.id}</a>` },

@@ -1,4 +1,5 @@
 import { html, useState } from "../vendor/preact.js";
+import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { bytes, duration, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
@@ -6,10 +7,11 @@ import { useOriginForOthers } from "../lib/origin.js";
 import { Inputs } from "../lib/inputs.js";
 import { isJob, useJobPage } from "../lib/jobs.js";
 import { LogView } from "../lib/logview.js";
-import { notYours, whose } from "../lib/owners.js";
+import { whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, Secret, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
+import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
 import { usual, Waterfall } from "../lib/waterfall.js";
 
@@ -22,28 +24,34 @@ export default function Call({ id }) {
   const call = shown.data;
   useJobPage(call && isJob(call.id, call.function_id) && call.id);
   const app = useResource(call ? `/apps/${call.app_id}` : null).data;
-  const tab = query("tab", call?.error?.traceback ? "error" : "time");
+  const sharing = useAccess(call && !isJob(call.id, call.function_id) ? call.id : null);
+  const isOpen = allows(sharing, "see");
+  const tab = isOpen ? query("tab", call?.error?.traceback ? "error" : "time") : "time";
   const open = call && !call.finished_at_us;
-  const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${notYours(app?.owner) && notYours(call.owner)} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
+  const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${lacks(sharing, "change")} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
-  return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
+  return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${call && isOpen && html`<${Sharing} kind="call" of=${sharing} />${cancel}`} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`
-      ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines.filter((/** @type {string} */ line) => !line.startsWith("attempt "))} open=${call.state === "queued"} />` : null}</div>` : null}
+      ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines.filter((/** @type {string} */ line) => !/^(attempt |note: .* are private;)/.test(line))} open=${call.state === "queued"} />` : null}</div>` : null}
+      ${sharing.access === "none" && html`<${Private} of=${sharing} />`}
       <${Facts} rows=${[
         ["Id", html`<code>${call.id}</code>`], ["Function", html`<a href=${`/apps/${call.app_id}/${call.function.split(".")[0]}`}>${[app?.name, call.function].filter(Boolean).join(".")}</a>`], ["Begun", html`<${Ago} at=${call.created_at_us} />`],
-        ["Owner", call.owner], ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
+        ["Owner", call.owner], ["Shared with", sharedWith(sharing)], ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
         ["Container", call.container_id && html`<a href=${`/containers/${call.container_id}`}>${{ cold: "a new one", warm: "one that was warm" }[/** @type {"cold" | "warm"} */ (call.start)] ?? "open"}</a>`],
         ["Called by", call.parent && html`<a href=${`/calls/${call.parent.split(":")[0]}`}>another call</a>`],
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],
       ]} />
       ${why?.attempts?.length ? html`<${Attempts} attempts=${why.attempts} isMap=${call.kind === "map"} />` : null}
-      <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ["artifacts", "Artifacts"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      <${Tabs} tabs=${[["time", "Where the time went"], ...(isOpen ? tabsOfReaders(call) : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text" tabindex="0">${call.error.traceback || call.error.detail}</pre>${call.error.hint ? html`<p>Hint: ${call.error.hint}</p>` : null}`
-        : tab === "graph" ? html`<${Graph} id=${call.id} />` : tab === "artifacts" ? html`<${Artifacts} id=${call.id} />`
+        : tab === "graph" ? html`<${Graph} id=${call.id} />` : tab === "artifacts" ? (lacks(sharing, "read") ? html`<p class="muted">Reading files: ${lacks(sharing, "read")}.</p>` : html`<${Artifacts} id=${call.id} refused=${lacks(sharing, "own")} />`)
         : Object.keys(call.phases_us).length ? html`<${Times} call=${call} />` : html`<p class="muted">${open ? "Its first input is not finished yet." : "Its first input has not run to an end."}</p>`}`}<//>
   <//>`;
 }
+
+/** @param {any} call */
+const tabsOfReaders = (call) => [...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ["artifacts", "Artifacts"], ...(call.error ? [["error", "Error"]] : [])];
 
 /** Each time that an input ran. @param {{attempts: any[], isMap: boolean}} props */
 function Attempts({ attempts, isMap }) {
@@ -92,8 +100,8 @@ function Graph({ id }) {
     : html`<${Empty} title="Its code has called no other function" />`)}<//>`;
 }
 
-/** @param {{id: string}} props */
-function Artifacts({ id }) {
+/** @param {{id: string, refused: string}} props refused: why no public link can be made */
+function Artifacts({ id, refused }) {
   const route = `/calls/${id}/artifacts`;
   const shown = useResource(route, "state");
   const [link, setLink] = useState("");
@@ -101,7 +109,7 @@ function Artifacts({ id }) {
   const columns = [
     { name: "File", grow: true, of: (/** @type {any} */ each) => (refusal("user") ? each.path : html`<a download href=${`/api/v1${route}/file?path=${encodeURIComponent(each.path)}`}>${each.path}</a>`) },
     { name: "Size", right: true, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
-    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => setLink(origin + made.path)} />` },
+    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" disabled=${refused} path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => setLink(origin + made.path)} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`<${Table} rows=${data.items} columns=${columns} name="artifacts" id=${(/** @type {any} */ each) => each.path} />`
     : html`<${Empty} title="It has left no files">What a function writes to <code>$HOSTD_OUTPUT</code> is kept here.<//>`)}<//>

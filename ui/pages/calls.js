@@ -1,5 +1,6 @@
 // All calls: the newest stay fresh, older ones are loaded when they are reached.
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { PRIVATE } from "../lib/access.js";
 import { request } from "../lib/api.js";
 import { digits, duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
@@ -16,6 +17,9 @@ const OLDER = 1_000;
 
 /** @param {any} call */
 const took = (call) => (call.finished_at_us ? call.finished_at_us - call.created_at_us : undefined);
+
+/** Why it waits or has failed. The host leaves that out of a colleague's private call. @param {any} call */
+export const whyOf = (call) => call.error?.detail || call.why || (call.state === "failed" ? PRIVATE : "");
 
 const COLUMNS = [
   { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${`/calls/${call.id}`}>${call.function}</a>` },

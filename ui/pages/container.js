@@ -1,8 +1,9 @@
 import { html } from "../vendor/preact.js";
+import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { Files } from "../lib/files.js";
 import { bytes } from "../lib/fmt.js";
-import { isJob, pageOfCall } from "../lib/jobs.js";
+import { isJob, pageOfCall, sharedId } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { notYours, whose } from "../lib/owners.js";
@@ -18,22 +19,29 @@ export default function Container({ id }) {
   const one = shown.data;
   const ended = one?.state === "exited";
   const tab = query("tab", "logs");
-  const app = useResource(one?.app_id ? `/apps/${one.app_id}` : null).data;
-  const refused = refusal("user") || (notYours((one?.app_id ? app : one)?.owner) && notYours(one?.owner));
-  const stop = one && !ended && html`<${Action} text="Stop" danger path=${`/containers/${id}/stop`} what=${`Stop ${whose(one.owner, `container of ${one.app}.${one.function}`)}?`} disabled=${refused} done="The container is stopping" command=${`hostctl stop ${id}`}
+  // A container is shared as its app, job or sandbox is. That of other work stays its owner's.
+  const shared = one && (one.app_id ? sharedId(one.app_id, one.function_id) : one.function === "sandbox" ? one.id : null);
+  const asked = useAccess(shared);
+  /** @type {Partial<api.SharingInfo>} */
+  const sharing = one && !shared ? { owner: one.owner, access: notYours(one.owner) ? "none" : "own" } : asked;
+  const isOpen = allows(sharing, "see");
+  const closed = lacks(sharing, sharing.kind === "sandbox" ? "change" : "own");
+  const refused = refusal("user") || closed;
+  const stop = one && isOpen && !ended && html`<${Action} text="Stop" danger path=${`/containers/${id}/stop`} what=${`Stop ${whose(one.owner, `container of ${one.app}.${one.function}`)}?`} disabled=${lacks(sharing, "change")} done="The container is stopping" command=${`hostctl stop ${id}`}
     consequence=${one.app_id ? "What it works on runs again elsewhere." : `The ${one.function} ends.`} />`;
   const tabs = [["logs", "Logs"], ...(ended ? [] : [["terminal", "Terminal"], ["files", "Files"], ["processes", "Processes"]])];
   const commands = /** @type {Record<string, string>} */ ({ terminal: `hostctl exec ${id} -- sh`, files: `hostctl container ls ${id} ${query("path", "/")}`, processes: `hostctl container processes ${id}` });
   return html`<${Page} title=${one ? `${one.app}.${one.function}` : id} badge=${one && html`<${State} state=${one.state} />`} crumbs=${[["Containers", "/containers"]]} actions=${stop}
-    command=${commands[tab] ?? `hostctl logs -f ${id}`}>
+    command=${!isOpen ? "hostctl ps" : commands[tab] ?? `hostctl logs -f ${id}`}>
     <${Loaded} of=${shown}>${() => html`
+      ${sharing.access === "none" && html`<${Private} of=${sharing} what="container" />`}
       <${Facts} rows=${[
         ["Id", html`<code>${one.id}</code>`], one.app_id && isJob(one.app_id, one.function_id) ? ["Job", html`<a href=${`/jobs/fc${one.app_id.slice(2)}`}>${one.app}</a>`] : ["App", one.app_id && html`<a href=${`/apps/${one.app_id}`}>${one.app}</a>`], ["Owner", one.owner], ["Image", one.image_id && html`<a href=${`/images/${one.image_id}`}>${one.image_id.slice(0, 16)}</a>`],
         ["Works on", one.call_id && html`<a href=${pageOfCall({ id: one.call_id, function_id: one.function_id })}>${one.call_id}</a>`], ["Memory", bytes(one.memory_bytes)], ["CPU time", one.cpu_s == null ? null : `${one.cpu_s.toFixed(2)} s`],
         ["Inputs done", one.inputs_done], ["Begun", html`<${Ago} at=${one.started_at_us} />`], ["Why it ended", one.reason],
       ]} />
-      <${Tabs} tabs=${tabs} chosen=${ended ? "logs" : tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${ended || tab === "logs" ? html`<${LogView} of=${id} />` : tab === "files" ? html`<${Files} base=${`/containers/${id}`} />` : tab === "processes" ? html`<${Processes} id=${id} />` : refused ? html`<p class="muted">Terminals: ${refused}.</p>` : html`<${Terminal} path=${`/containers/${id}/exec`} />`}`}<//>
+      ${isOpen && html`<${Tabs} tabs=${tabs} chosen=${ended ? "logs" : tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      ${ended || tab === "logs" ? html`<${LogView} of=${id} />` : closed ? html`<p class="muted">Entering it: ${closed}.</p>` : tab === "files" ? html`<${Files} base=${`/containers/${id}`} />` : tab === "processes" ? html`<${Processes} id=${id} />` : refused ? html`<p class="muted">Terminals: ${refused}.</p>` : html`<${Terminal} path=${`/containers/${id}/exec`} />`}`}`}<//>
   <//>`;
 }
 

@@ -1,30 +1,36 @@
 // A function: what it needs, how it does, and what went wrong lately.
 import { html, useState } from "../vendor/preact.js";
+import { allows, lacks, Private } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
-import { notYours, whose } from "../lib/owners.js";
+import { fullName, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { Problems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
 import { Strip } from "../lib/strip.js";
 import { Table } from "../lib/table.js";
 import { TryIt } from "../lib/tryit.js";
+import { useAppAccess } from "./app.js";
+import { whyOf } from "./calls.js";
 
 /** @param {{id: string, name: string}} props id: of the app */
 export default function Function({ id, name }) {
   const app = useResource(`/apps/${id}`, "work", "state").data;
   const known = app?.functions.find((/** @type {any} */ each) => each.name === name);
-  const shown = useResource(known && app.state === "running" ? `/functions/${known.id}` : null, "work");
+  const sharing = useAppAccess(app);
+  const shown = useResource(known && allows(sharing, "see") && app.state === "running" ? `/functions/${known.id}` : null, "work");
   const calls = useResource(`/calls?limit=200&app=${app?.id ?? id}&function=${encodeURIComponent(name)}`, "work");
   const tab = query("tab", "calls");
   const ref = `${app?.name ?? id}.${name}`;
+  // A colleague may have an app of the same name, and so may another environment.
+  const exact = known && (fullName(app) !== app.name || app.environment !== "main") ? known.id : ref;
   const signatures = (app?.kind === "deployed" && shown.data?.signatures) || {};
   const canTry = Object.keys(signatures).length > 0;
   const isIts = (/** @type {any} */ call) => call.function.split(".")[0] === name;
-  return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${ref}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : `hostctl function show ${ref}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} owner=${app.owner} />`}>
+  return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${fullName(app)}.${name}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : sharing.access === "none" ? `hostctl app show ${id}` : `hostctl function show ${exact}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} exact=${exact} sharing=${sharing} />`}>
     <${Problems} app=${app?.id} name=${ref} />
-    ${app && !shown.data && !shown.error ? html`<p class="muted">Its app has stopped.</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
+    ${sharing.access === "none" ? html`<${Private} of=${sharing} what="function" />` : app && (app.state !== "running" || !known) ? html`<p class="muted">Its app has stopped.</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
     <${Strip} calls=${(calls.data?.items ?? []).filter(isIts)} />
     <${Tabs} tabs=${[["calls", "Latest calls"], ["errors", "Errors"], ...(canTry ? [["try", "Try it"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
     ${tab === "try" && canTry ? html`<${TryIt} app=${app} of=${shown.data} />` : html`<${Loaded} of=${calls}>${(/** @type {any} */ data) => {
@@ -41,12 +47,12 @@ const About = ({ of }) => html`<${Facts} rows=${[
   ["Timeout", duration(of.timeout_s * 1e6)], ["Retries", String(of.max_retries)], ["Idle containers end after", duration(of.scaledown_window_s * 1e6)], ["Image", html`<a href=${`/images/${of.image_id}`}>${of.image_id.slice(0, 16)}</a>`],
 ]} />`;
 
-/** @param {{of: any, name: string, owner: string}} props */
-function Scale({ of, name, owner }) {
+/** @param {{of: any, name: string, exact: string, sharing: Partial<api.SharingInfo>}} props */
+function Scale({ of, name, exact, sharing }) {
   const [least, setLeast] = useState(String(of.min_containers));
   const [most, setMost] = useState(String(of.max_containers ?? ""));
-  return html`<${Action} text="Scale" what=${`How many containers may ${whose(owner, `function ${name}`)} have?`} disabled=${notYours(owner)} method="PATCH" path=${`/functions/${of.id}/autoscaler`} body=${() => ({ min_containers: Number(least), ...(most && { max_containers: Number(most) }) })}
-    done="It has new limits" command=${`hostctl function scale ${name} --min ${least || 0}${most && ` --max ${most}`}`} consequence="This holds until the app is deployed again.">
+  return html`<${Action} text="Scale" what=${`How many containers may ${whose(sharing.owner, `function ${name}`)} have?`} disabled=${lacks(sharing, "change")} method="PATCH" path=${`/functions/${of.id}/autoscaler`} body=${() => ({ min_containers: Number(least), ...(most && { max_containers: Number(most) }) })}
+    done="It has new limits" command=${`hostctl function scale ${exact} --min ${least || 0}${most && ` --max ${most}`}`} consequence="This holds until the app is deployed again.">
     <label>At least <input type="number" min="0" required value=${least} onInput=${(/** @type {any} */ e) => setLeast(e.target.value)} /></label>
     <label>At most <input type="number" min="1" placeholder="any number" value=${most} onInput=${(/** @type {any} */ e) => setMost(e.target.value)} /></label>
   <//>`;
@@ -55,7 +61,7 @@ function Scale({ of, name, owner }) {
 const CALLS = [
   { name: "Call", of: (/** @type {any} */ each) => html`<a class="mono" href=${`/calls/${each.id}`}>${each.id}</a>` },
   { name: "State", of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
-  { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.why}>${each.error?.detail ?? each.why}</span>` },
+  { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.why}>${whyOf(each)}</span>` },
   { name: "Took", right: true, of: (/** @type {any} */ each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us) },
   { name: "Begun", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
 ];
@@ -66,7 +72,7 @@ export function grouped(calls) {
   const groups = new Map();
   for (const call of calls) {
     if (call.state !== "failed") continue;
-    const text = call.error?.detail ?? call.why;
+    const text = whyOf(call);
     const kind = text.replace(/\d+/g, "0");
     const group = groups.get(kind) ?? { text, count: 0, last: call };
     group.count++;

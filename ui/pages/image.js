@@ -1,4 +1,5 @@
 import { html } from "../vendor/preact.js";
+import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { Folders } from "../lib/files.js";
 import { bytes, count, digits, stepText } from "../lib/fmt.js";
@@ -6,23 +7,26 @@ import { useResource } from "../lib/live.js";
 import { whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Meter, Page, Tabs } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
+import { who } from "../lib/session.js";
+import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
 
 const TABS = [["made", "How it was made"], ["tree", "Files"], ["reads", "Really read"]];
 
 /** @param {{id: string}} props */
 export default function Image({ id }) {
-  const shown = useResource(`/images/${id}`, "state");
+  const sharing = useAccess(id);
+  const shown = useResource(allows(sharing, "read") ? `/images/${id}` : null, "state");
   const image = shown.data;
   const tab = query("tab", "made");
-  const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what=${`Delete ${whose(image.owners?.join(" and "), `image ${image.names[0] ?? image.id}`)}?`} done="The image is deleted" command=${`hostctl image delete ${id}`}
+  const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what=${`Delete ${whose(image.owners?.join(" and "), `image ${image.names[0] ?? image.id}`)}?`} disabled=${!image.owners?.includes(who.value?.name) && lacks(sharing, "change")} done="The image is deleted" command=${`hostctl image delete ${id}`}
     consequence=${`${image.used_by?.length ? `It is used by ${image.used_by.join(", ")}. ` : ""}Functions that use it build it again when they run.`} after=${() => go("/images")} />`;
   const commands = /** @type {Record<string, string>} */ ({ tree: `hostctl image tree ${id} ${query("path", "/")}`, reads: `hostctl image reads ${id}` });
-  return html`<${Page} title=${image ? (image.names[0] ?? image.title) || id : id} crumbs=${[["Images", "/images"]]} actions=${html`<a class="button" href=${`/images/overlap?images=${id}`}>Compare</a>${remove}`} command=${commands[tab] ?? `hostctl image show ${id}`}>
-    <${Loaded} of=${shown}>${() => html`
-      <${Facts} rows=${[["Id", html`<code>${image.id}</code>`], ["Names", image.names.join(", ")], ["Owner", image.owners?.join(", ") || "everybody"], ["Used by", image.used_by?.join(", ")], ["Files", digits(image.entries)], ["Size", bytes(image.size_bytes)], ["Made", html`<${Ago} at=${image.created_at_us} />`]]} />
+  return html`<${Page} title=${image ? (image.names[0] ?? image.title) || id : id} crumbs=${[["Images", "/images"]]} actions=${image && html`<a class="button" href=${`/images/overlap?images=${id}`}>Compare</a><${Sharing} kind="image" of=${{ ...sharing, id: image.id, name: image.names[0] ?? image.title }} />${remove}`} command=${!image ? "" : commands[tab] ?? `hostctl image show ${id}`}>
+    ${sharing.access === "none" ? html`<${Private} of=${sharing} />` : html`<${Loaded} of=${shown}>${() => html`
+      <${Facts} rows=${[["Id", html`<code>${image.id}</code>`], ["Names", image.names.join(", ")], ["Owner", image.owners?.join(", ") || "everybody"], ["Shared with", sharedWith(image)], ["Used by", image.used_by?.join(", ")], ["Files", digits(image.entries)], ["Size", bytes(image.size_bytes)], ["Made", html`<${Ago} at=${image.created_at_us} />`]]} />
       <${Tabs} tabs=${TABS} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "tree" ? html`<${Tree} id=${image.id} />` : tab === "reads" ? html`<${Reads} id=${image.id} />` : html`<${Made} image=${image} />`}`}<//>
+      ${tab === "tree" ? html`<${Tree} id=${image.id} />` : tab === "reads" ? html`<${Reads} id=${image.id} />` : html`<${Made} image=${image} />`}`}<//>`}
   <//>`;
 }
 

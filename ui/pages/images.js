@@ -2,6 +2,7 @@ import { html } from "../vendor/preact.js";
 import { bytes, digits, stepText } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page } from "../lib/page.js";
+import { SHARING } from "../lib/sharing.js";
 import { List } from "../lib/table.js";
 
 /** The whole lab uses a base image, so a long list is cut. @param {string[]} names */
@@ -11,6 +12,7 @@ const COLUMNS = [
   { name: "Image", by: (/** @type {any} */ image) => image.names.join(" ") || image.title, of: (/** @type {any} */ image) => html`<a href=${`/images/${image.id}`}>${image.names.join(", ") || image.title || image.id}</a>` },
   { name: "Id", wide: true, of: (/** @type {any} */ image) => html`<code title=${image.id}>${image.id.slice(0, 12)}</code>` },
   { name: "Owner", wide: true, by: (/** @type {any} */ image) => image.owners?.join(", ") ?? "", of: (/** @type {any} */ image) => image.owners?.join(", ") || "everybody" },
+  { ...SHARING, wide: true },
   { name: "Used by", wide: true, by: (/** @type {any} */ image) => image.used_by?.join(", ") ?? "", of: (/** @type {any} */ image) => users(image.used_by ?? []) },
   { name: "Last step", wide: true, grow: true, by: (/** @type {any} */ image) => image.history.at(-1) ?? "", of: (/** @type {any} */ image) => html`<code title=${image.history.at(-1)}>${stepText(image.history.at(-1) ?? "–")}</code>` },
   { name: "Files", wide: true, right: true, by: (/** @type {any} */ image) => image.entries, of: (/** @type {any} */ image) => digits(image.entries) },

@@ -1,17 +1,18 @@
 // A job, or one task of an array: its results first, then its log, resources, attempts, tasks and files.
 import { html, useRef } from "../vendor/preact.js";
+import { allows, lacks, notOpen, Private, useAccess } from "../lib/access.js";
 import { Warnings } from "../lib/conflicts.js";
 import { Diagnosis } from "../lib/diagnosis.js";
 import { Preview } from "../lib/files.js";
-import { bytes, count, digits, moment } from "../lib/fmt.js";
+import { bytes, commandLine, count, digits, moment } from "../lib/fmt.js";
 import { ChangeJob, PurgeFiles } from "../lib/job_change.js";
-import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
+import { coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
-import { notOpen, notShared } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { Progress, progressOf } from "../lib/progress.js";
 import { query, setQuery } from "../lib/router.js";
+import { sharedWith, Sharing } from "../lib/sharing.js";
 import { List, Table } from "../lib/table.js";
 import { TensorBoard } from "../lib/tensorboard.js";
 import { expiryOf, JobResults, ResultActions } from "./results/of_job.js";
@@ -26,6 +27,7 @@ export default function Job({ id }) {
   const job = shown.data;
   const record = useResource(job && !notOpen(job) ? `/jobs/${job.id}/provenance` : null, "state").data;
   const [whole, index] = (job?.id ?? "").split("_");
+  const sharing = useAccess(job && !job.is_withheld ? whole : null);
   const isArray = job?.array && !index;
   const tabs = [["log", "Log"], ["curves", "Resources"], ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"], ...(job?.state === "running" ? [["diagnosis", "Diagnosis"]] : [])];
   const tab = tabs.find(([name]) => name === query("tab"))?.[0] ?? "log";
@@ -35,21 +37,21 @@ export default function Job({ id }) {
   const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, diagnosis: `hostctl explain --stacks ${id}`, files: `hostctl job get ${id} --to .` });
   const parts = /** @type {Record<string, any>} */ ({ curves: Resources, diagnosis: Diagnosis, attempts: Attempts, tasks: Tasks, files: Files, about: About });
   return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${stateOfJob(job)} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
-    actions=${job && html`<${ResultActions} job=${job} record=${record} /><${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
+    actions=${job && !job.is_withheld && html`<${ResultActions} job=${job} record=${record} /><${Sharing} kind="job" of=${{ ...job, id: whole }} /><${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${(job?.is_withheld ? null : commands[tab]) ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Why} job=${job} />
       <${Warnings} of=${job} />
-      <p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>
+      ${job.is_withheld ? html`<${Private} of=${{ kind: "job", id: whole, owner: job.owner }} />` : html`<p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>`}
       <${Facts} rows=${[
-        ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],
+        ["Owner", job.owner || "everybody"], ["Shared with", sharedWith(sharing)], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],
         ["Starts", [startOf(job.start), job.start?.cause].filter(Boolean).join(", ")], ["Runs on", job.hosts.join(", ")], ["Tasks", isArray ? tasksOf(job) : ""],
         ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, limit in ${span(job.left_s)}`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
         ["Expires", expiryOf(record)], ["Values", Object.entries(job.values).map((pair) => pair.join("=")).join(", ")],
       ]} />
-      <${Progress} of=${job.progress} />
+      ${!job.is_withheld && html`<${Progress} of=${job.progress} />
       <${JobResults} job=${job} />
       <${Tabs} tabs=${tabs} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} ranks=${job.nodes} />` : html`<${parts[tab]} job=${job} />`}`}<//>
+      ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} ranks=${job.nodes} />` : html`<${parts[tab]} job=${job} />`}`}`}<//>
   <//>`;
 }
 
@@ -57,7 +59,7 @@ export default function Job({ id }) {
 function Why({ job }) {
   const hint = (/** @type {any} */ cause) => (cause?.hint ? html`<p class="muted whole">Hint: ${cause.hint}</p>` : null);
   const groups = job.causes.filter((/** @type {any} */ cause) => cause.tasks);
-  const hasReason = job.reason && job.state !== "succeeded" && job.remark !== "";
+  const hasReason = job.reason && job.reason !== job.state && job.state !== "succeeded" && job.remark !== "";
   const isSummed = groups.length && job.state === "failed";
   return html`${hasReason && !isSummed ? html`<div class=${`explain ${job.state}`}><strong class="whole">${job.reason}</strong>${groups.length ? null : hint(job.causes[0])}</div>` : null}
     ${groups.length ? html`<div class="explain failed"><strong>${count(job.tasks.failed ?? 0, "task has", "tasks have")} failed</strong>${groups.map((/** @type {any} */ cause) => html`<p class="whole">
@@ -66,7 +68,7 @@ function Why({ job }) {
 
 /** @param {{job: any}} props */
 function About({ job }) {
-  const image = useResource(job.image_id ? `/images/${job.image_id}` : null).data;
+  const image = useResource(allows(useAccess(job.image_id), "read") && job.image_id ? `/images/${job.image_id}` : null).data;
   const record = useResource(notOpen(job) ? null : `/jobs/${job.id}/provenance`, "state").data;
   return html`<${Facts} rows=${[
   ["Id", html`<code>${job.id}</code>`], ["Submitted", html`<${Ago} at=${job.submitted_at_us} />`], ["Started", job.started_at_us && html`<${Ago} at=${job.started_at_us} />`], ["Exit status", job.exit_status],
@@ -74,7 +76,7 @@ function About({ job }) {
   ["Time limit", span(job.time_s)], ["Grace", span(job.grace_s)], ["Signal", job.signal], ["Retries", job.retries], ["Priority", job.priority], ["Class", job.work_class], ["Array", job.array], ["Depends on", job.dependency],
   ["Resumable", job.is_resumable ? "yes" : ""], ["Resume arguments", job.resume_args?.join(" ")],
   ["Git commit", record?.git && `${record.git.commit.slice(0, 12)}${record.git.changed_count ? `, with ${count(record.git.changed_count, "changed file")}` : ""}`],
-  ["Inputs", record?.inputs?.map((/** @type {any} */ each) => `${each.name} at ${each.path}`).join(", ")], ["Submitted by", record?.submitted_by], ["Shared with", record?.shared_with?.join(", ").replace("*", "everybody")],
+  ["Inputs", record?.inputs?.map((/** @type {any} */ each) => `${each.name} at ${each.path}`).join(", ")], ["Submitted by", record?.submitted_by],
   ["Volumes", record?.volumes.map((/** @type {any} */ each) => `${each.name} in version ${each.version}`).join(", ")],
   ["Changes", record?.changes.flatMap((/** @type {any} */ each) => each.what).join("; ")], ["Kept", record?.is_kept ? "until its owner lets it expire" : ""],
 ]} /><h2>Command</h2><pre class="text whole">${commandLine(job.command)}</pre>`;
@@ -123,8 +125,8 @@ const Tasks = ({ job }) => job.task_states.map((/** @type {string[]} */ [state, 
 /** @param {{job: any}} props */
 function Files({ job }) {
   const refused = notOpen(job);
-  const shown = useResource(notShared(job) ? null : `/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
-  if (notShared(job)) return html`<p class="muted">Reading files: ${notShared(job)}.</p>`;
+  const shown = useResource(lacks(job, "read") ? null : `/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
+  if (lacks(job, "read")) return html`<p class="muted">Reading files: ${lacks(job, "read")}.</p>`;
   const content = (/** @type {string} */ path) => `/jobs/${job.id}/files/content?path=${encodeURIComponent(path)}`;
   const columns = [
     { name: "File", grow: true, by: (/** @type {any} */ file) => file.path, of: (/** @type {any} */ file) => (file.type !== "file" ? `${file.path} → ${file.target}` : refused ? file.path : html`<button class="link-like" title=${file.path} onClick=${() => setQuery({ file: file.path })}>${file.path}</button>`) },

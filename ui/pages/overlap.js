@@ -5,12 +5,13 @@ import { useResource } from "../lib/live.js";
 import { Empty, Loaded, Page } from "../lib/page.js";
 import { Overlap as Drawing } from "../lib/overlap.js";
 import { query, setQuery } from "../lib/router.js";
+import { who } from "../lib/session.js";
 import { Table } from "../lib/table.js";
 
 const MOST = 6;
 
-/** @param {any} image */
-export const nameOf = (image) => image.names[0] ?? (image.title.slice(0, 60) || image.id.slice(0, 12));
+/** A colleague's image without a name is told from one's own by its owner. @param {any} image */
+export const nameOf = (image) => image.names[0] ?? (image.title.slice(0, 60) || image.id.slice(0, 12)) + (image.owners?.length && !image.owners.includes(who.value?.name) ? ` (${image.owners[0]})` : "");
 
 export default function Overlap() {
   const images = useResource("/images", "state");
@@ -23,7 +24,7 @@ export default function Overlap() {
         ${data.items.map((/** @type {any} */ image) => html`<label class="check" title=${nameOf(image)}><input type="checkbox" checked=${chosen.includes(image.id)} disabled=${!chosen.includes(image.id) && chosen.length >= MOST} onChange=${() => turn(image.id)} />${nameOf(image)}</label>`)}
       </fieldset>
       ${chosen.length < 2 ? html`<${Empty} title="Two images or more">Then you see how much of them is the same, and is stored and sent once.<//>`
-        : html`<${Loaded} of=${parts}>${(/** @type {any} */ found) => html`<${Shared} parts=${found.parts} names=${found.images.map((/** @type {string} */ id) => nameOf(data.items.find((/** @type {any} */ each) => each.id === id) ?? { id, names: [], history: [] }))} />`}<//>`}
+        : html`<${Loaded} of=${parts}>${(/** @type {any} */ found) => html`<${Shared} parts=${found.parts} names=${found.images.map((/** @type {string} */ id) => nameOf(data.items.find((/** @type {any} */ each) => each.id === id) ?? { id, names: [], title: "" }))} />`}<//>`}
     </div>`}<//>
   <//>`;
 }

@@ -1,5 +1,6 @@
 // The start page: one's own work; then free GPUs, the queue, what the hosts do, and what happened last.
 import { html, useRef } from "../vendor/preact.js";
+import { PRIVATE } from "../lib/access.js";
 import { Chart } from "../lib/chart.js";
 import { bytes, count, digits, duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
@@ -9,6 +10,7 @@ import { useProblems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { Table } from "../lib/table.js";
+import { whyOf } from "./calls.js";
 import { isFree } from "./gpus.js";
 import { stateOf } from "./hosts.js";
 import { WAITING } from "./queue.js";
@@ -69,7 +71,7 @@ function Attention() {
     // One host alone cannot be safe: that is a first step, no news. A member can do nothing about a warning.
     ...checks.filter((/** @type {any} */ check) => check.status === "fail" || check.id === "condition" || (check.status === "warn" && hosts.length > 1 && !refusal("operator"))).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", `/admin?tab=${(!refusal("admin") && TAB_OF_CHECK.get(check.id)) || "members"}`, "The cluster", check.id === "condition" ? `reports that ${check.found}` : `${check.id}: ${check.found}`]),
     // A job that fails is its owner's business, and stands under "My work".
-    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call))),
+    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call) && whyOf(call) !== PRIVATE)),
   ];
   const line = (/** @type {string[]} */ [tone, to, name, text]) => html`<p><span class=${`state ${tone}`} aria-hidden="true">${tone === "bad" ? "✕" : "!"}</span> <a href=${to}>${name}</a> <span>${text}</span></p>`;
   const lines = found.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)).map(line);
@@ -85,7 +87,7 @@ export function failures(calls) {
   return [...ended.values()].filter(([last]) => last.state === "failed").slice(0, 5).map((its) => {
     const since = its.findIndex((call) => call.state !== "failed");
     const times = since < 0 ? its.length : since;
-    return ["bad", `/calls/${its[0].id}`, its[0].function, `failed${times > 1 ? ` ${times} times in a row` : ""}: ${its[0].error?.detail ?? its[0].why}`];
+    return ["bad", `/calls/${its[0].id}`, its[0].function, `failed${times > 1 ? ` ${times} times in a row` : ""}: ${whyOf(its[0])}`];
   });
 }
 
@@ -140,7 +142,7 @@ function Machines() {
 const COLUMNS = [
   { name: "Call", of: (/** @type {any} */ each) => html`<a href=${`/calls/${each.id}`}>${each.function}</a>` },
   { name: "State", of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
-  { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.why}>${each.error?.detail ?? each.why}</span>` },
+  { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.why}>${whyOf(each)}</span>` },
   { name: "Took", right: true, of: (/** @type {any} */ each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us) },
   { name: "Begun", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
 ];

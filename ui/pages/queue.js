@@ -1,7 +1,8 @@
 // The lab's queue: jobs that run, jobs that wait in their order, and the other work that waits.
 import { html } from "../vendor/preact.js";
-import { count, digits } from "../lib/fmt.js";
-import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
+import { PRIVATE } from "../lib/access.js";
+import { commandLine, count, digits } from "../lib/fmt.js";
+import { coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { NewJob } from "../lib/new_job.js";
 import { isMine, Mine, ofOwner } from "../lib/owners.js";
@@ -17,7 +18,7 @@ const [SHOWN, SHOWN_MORE] = [200, 1_000];
 const lines = (first, second, title) => html`<div class="two" title=${title}><div>${first}</div>${second ? html`<small>${second}</small>` : null}</div>`;
 
 /** These reasons say no more than the state of an ended job. */
-const REPEATS_STATE = /^(ended with exit status 0|was cancelled|succeeded in all [\d,]+ tasks)$/;
+const REPEATS_STATE = /^(failed|succeeded|ended with exit status 0|was cancelled|succeeded in all [\d,]+ tasks)$/;
 
 /** @param {any} job */
 function why(job) {
@@ -37,7 +38,7 @@ function time(job) {
 
 /** The columns of jobs. */
 export const JOBS = [
-  { name: "Job", by: (/** @type {any} */ job) => job.name, of: (/** @type {any} */ job) => lines(html`<a href=${`/jobs/${job.id}`}>${job.name}</a>`, html`<code>${commandLine(job.command).slice(0, 200)}</code>`, `${job.name}\n${commandLine(job.command).slice(0, 1_000)}`) },
+  { name: "Job", by: (/** @type {any} */ job) => job.name, of: (/** @type {any} */ job) => lines(html`<a href=${`/jobs/${job.id}`}>${job.name}</a>`, job.is_withheld ? PRIVATE : html`<code>${commandLine(job.command).slice(0, 200)}</code>`, `${job.name}\n${commandLine(job.command).slice(0, 1_000)}`) },
   { ...OWNER, wide: false },
   { name: "State", by: stateOfJob, of: (/** @type {any} */ job) => lines(html`<${State} state=${stateOfJob(job)} />`, job.place ? `place ${digits(job.place)}` : job.warnings?.[0] && "has conflicts") },
   { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), `${gpusOf(job)}; ${coresOf(job)}`) : coresOf(job)) },

@@ -1,6 +1,8 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
+import { request } from "../lib/api.js";
 import { useResource } from "../lib/live.js";
+import { defaultImage, PLAIN_DEBIAN } from "../lib/new_workspace.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
 import { List, OWNER } from "../lib/table.js";
@@ -21,10 +23,12 @@ function Create() {
   const [name, setName] = useState("");
   const [image, setImage] = useState("");
   const [minutes, setMinutes] = useState("60");
-  const chosen = image || images[0]?.id;
-  return html`<${Action} text="New sandbox" what="New sandbox" path="/sandboxes" body=${() => ({ image_id: chosen, name: name || null, timeout_s: Number(minutes) * 60 })} after=${(/** @type {any} */ made) => go(`/sandboxes/${made.id}`)}
-    disabled=${images.length ? "" : "there is no image yet"} command=${`hostctl sandbox create --image ${chosen ?? "IMAGE"}${name && ` --name ${name}`} --timeout-s ${Number(minutes) * 60}`}>
-    <label>Image <select value=${chosen} onChange=${(/** @type {any} */ e) => setImage(e.target.value)}>${images.map((/** @type {any} */ each) => html`<option value=${each.id}>${nameOf(each)}</option>`)}</select></label>
+  const create = async () => request("POST", "/sandboxes", { image_id: image || (await defaultImage(PLAIN_DEBIAN, { kind: "sandbox" })), name: name || null, timeout_s: Number(minutes) * 60 });
+  return html`<${Action} text="New sandbox" what="New sandbox" run=${create} after=${(/** @type {any} */ made) => go(`/sandboxes/${made.id}`)}
+    command=${`hostctl sandbox create${image && ` --image ${image}`}${name && ` --name ${name}`} --timeout-s ${Number(minutes) * 60}`}>
+    <label>Image <select value=${image} onChange=${(/** @type {any} */ e) => setImage(e.target.value)}>
+      <option value="">Debian with Python</option>${images.map((/** @type {any} */ each) => html`<option value=${each.id}>${nameOf(each)}</option>`)}
+    </select></label>
     <label>Name, if it needs one <input pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
     <label>Minutes until it ends <input type="number" min="1" max="10080" required value=${minutes} onInput=${(/** @type {any} */ e) => setMinutes(e.target.value)} /></label>
   <//>`;

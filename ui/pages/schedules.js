@@ -1,10 +1,11 @@
 import { html } from "../vendor/preact.js";
+import { allows, lacks, PRIVATE, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { duration, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
-import { notYours } from "../lib/owners.js";
 import { Ago, Empty, Page, State, Until } from "../lib/page.js";
-import { List } from "../lib/table.js";
+import { refusal, who } from "../lib/session.js";
+import { List, OWNER } from "../lib/table.js";
 
 const DAYS = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 const NUMBER = /^\d+$/;
@@ -23,28 +24,41 @@ export function words(cron) {
 /** In words. @param {any} schedule */
 const when = ({ cron, timezone, months, seconds }) => (cron ? `${words(cron)} (${timezone})` : `every ${[months && `${months} months`, seconds && duration(seconds * 1e6)].filter(Boolean).join(" and ")}`);
 
-/** @param {any} each */
-const actions = (each) => html`<${Action} text="Run now" path=${`/schedules/${each.id}/run`} disabled=${notYours(each.owner)} done=${`${each.function} runs`} />
-  ${each.is_paused ? html`<${Action} text="Resume" path=${`/schedules/${each.id}/resume`} disabled=${notYours(each.owner)} done="It goes on" />` : html`<${Action} text="Pause" path=${`/schedules/${each.id}/pause`} disabled=${notYours(each.owner)} done="It is paused" />`}`;
+/** Only a colleague's schedule costs a request. @param {any} each @returns {Partial<api.SharingInfo>} */
+function useScheduleAccess(each) {
+  const isOwn = !each.owner || each.owner === who.value?.name || !refusal("operator");
+  const asked = useAccess(isOwn ? null : each.id.startsWith("fc-") ? each.id : each.app_id);
+  return isOwn ? { access: "own" } : asked;
+}
+
+/** @param {{each: any}} props */
+function Actions({ each }) {
+  const disabled = lacks(useScheduleAccess(each), "change");
+  return html`<${Action} text="Run now" path=${`/schedules/${each.id}/run`} disabled=${disabled} done=${`${each.function} runs`} />
+    ${each.is_paused ? html`<${Action} text="Resume" path=${`/schedules/${each.id}/resume`} disabled=${disabled} done="It goes on" />` : html`<${Action} text="Pause" path=${`/schedules/${each.id}/pause`} disabled=${disabled} done="It is paused" />`}`;
+}
 
 /** @param {any} each */
 const stateOf = (each) => (each.is_paused ? "paused" : each.is_failing ? "failing" : "on");
 
 const COLUMNS = [
   { name: "Name", by: (/** @type {any} */ each) => each.function, of: (/** @type {any} */ each) => html`<a href=${each.id.startsWith("fc-") ? `/jobs/${each.id}` : `/apps/${each.app_id}`}>${each.function}</a>` },
+  OWNER,
   { name: "When", grow: true, by: (/** @type {any} */ each) => when(each.schedule), of: (/** @type {any} */ each) => html`<span title=${each.schedule.cron}>${when(each.schedule)}</span>` },
   { name: "State", by: stateOf, of: (/** @type {any} */ each) => html`<${State} state=${stateOf(each)} />` },
   { name: "Next", right: true, by: (/** @type {any} */ each) => each.next_at_us ?? Infinity, of: (/** @type {any} */ each) => html`<${Until} at=${each.next_at_us} />` },
-  { name: "Lately", wide: true, of: (/** @type {any} */ each) => html`<${Fires} id=${each.id} />` },
-  { name: "Actions", silent: true, right: true, of: actions },
+  { name: "Lately", wide: true, of: (/** @type {any} */ each) => html`<${Fires} schedule=${each} />` },
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Actions} each=${each} />` },
 ];
 
 const MARKS = /** @type {Record<string, string>} */ ({ started: "●", skipped: "○", "by hand": "◆" });
 const FIRES = 10;
 
-/** The last times at which it was due, the latest last. @param {{id: string}} props */
-function Fires({ id }) {
-  const items = (useResource(`/schedules/${id}/fires`, "state").data?.items ?? []).slice(0, FIRES).reverse();
+/** The last times at which it was due, the latest last. @param {{schedule: any}} props */
+function Fires({ schedule }) {
+  const [id, sharing] = [schedule.id, useScheduleAccess(schedule)];
+  const items = (useResource(allows(sharing, "see") ? `/schedules/${id}/fires` : null, "state").data?.items ?? []).slice(0, FIRES).reverse();
+  if (sharing.access === "none") return html`<span class="muted">${PRIVATE}</span>`;
   return items.length ? html`<span class="fires">${items.map((/** @type {any} */ each) => {
     const text = `${moment(each.due_at_us).slice(0, 16)}: ${[each.outcome, each.state, each.error].filter(Boolean).join(", ")}`;
     const hasFailed = each.state === "failed";

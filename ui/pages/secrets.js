@@ -1,14 +1,15 @@
 import { html, useState } from "../vendor/preact.js";
+import { lacks } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
-import { fullName, notYours, whose } from "../lib/owners.js";
+import { fullName, typedName, whose } from "../lib/owners.js";
 import { Ago, Empty, Page } from "../lib/page.js";
 import { SHARING, Sharing } from "../lib/sharing.js";
 import { List, OWNER } from "../lib/table.js";
 
 /** @param {any} secret */
-const remove = (secret) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${secret.id}?if_unused=1`} what=${`Delete ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} typed=${secret.name} done=${`${secret.name} is deleted`}
-  consequence="Functions that need it cannot start any more." command=${`hostctl secret delete ${fullName(secret)}`} />`;
+const remove = (secret) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${secret.id}?if_unused=1`} what=${`Delete ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${lacks(secret, "own")} typed=${secret.name} done=${`${secret.name} is deleted`}
+  consequence="Functions that need it cannot start any more." command=${`hostctl secret delete ${typedName(secret)}`} />`;
 
 const COLUMNS = [
   { name: "Secret", by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.name },
@@ -35,7 +36,7 @@ function Create() {
   const [text, setText] = useState("");
   const body = () => ({ name, env: variables(text), mode: "new" });
   return html`<${Action} text="New secret" what="New secret" method="PUT" path="/secrets" body=${body} done=${`${name} is saved`} command=${`hostctl secret create ${name || "NAME"} KEY=VALUE`} after=${() => setText("")}
-    consequence="Its variables become environment variables of containers. Nobody can read the values back.">
+    consequence="Its variables become environment variables of containers. Nobody can read the values back, and it is private until you share it.">
     <label>Name <input required pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
     <${Variables} text=${text} setText=${setText} />
   <//>`;
@@ -45,7 +46,7 @@ function Create() {
 function Replace({ secret }) {
   const [text, setText] = useState("");
   const body = () => ({ name: fullName(secret), environment: secret.environment, env: variables(text), mode: "replace" });
-  return html`<${Action} text="Replace" what=${`Replace ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} method="PUT" path="/secrets" body=${body} done=${`${secret.name} is replaced`} command=${`hostctl secret create --force ${fullName(secret)} KEY=VALUE`} after=${() => setText("")}
+  return html`<${Action} text="Replace" what=${`Replace ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${lacks(secret, "change")} method="PUT" path="/secrets" body=${body} done=${`${secret.name} is replaced`} command=${`hostctl secret create --force ${typedName(secret)} KEY=VALUE`} after=${() => setText("")}
     consequence=${`All that it holds (${secret.keys.join(", ")}) is lost for good.`}><${Variables} text=${text} setText=${setText} /><//>`;
 }
 

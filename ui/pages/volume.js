@@ -1,16 +1,17 @@
 // A volume: its folders, files by drag and drop, and the versions it had.
 import { html, useState } from "../vendor/preact.js";
+import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { APIError, problemOf, request } from "../lib/api.js";
 import { Conflicts } from "../lib/conflicts.js";
 import { Folders, Preview } from "../lib/files.js";
 import { bytes, digits } from "../lib/fmt.js";
 import { changed, useResource } from "../lib/live.js";
-import { notYours, whose } from "../lib/owners.js";
+import { typedName, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
-import { accessOf, Sharing } from "../lib/sharing.js";
+import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
 import { toast } from "../lib/toast.js";
 import { ChangeKind, LiveFacts } from "../lib/volume_kind.js";
@@ -19,25 +20,29 @@ const UPLOAD_MAX = 512 * 2 ** 20;
 
 /** @param {{id: string}} props */
 export default function Volume({ id }) {
-  const shown = useResource(`/objects/${id}`, "state");
+  const sharing = useAccess(id);
+  const shown = useResource(allows(sharing, "read") ? `/objects/${id}` : null, "state");
   const volume = shown.data;
-  const conflicts = useResource(`/volumes/${id}/conflicts`, "state");
+  const conflicts = useResource(volume ? `/volumes/${id}/conflicts` : null, "state");
   const lost = conflicts.data?.items.length;
   const tab = query("tab", "files");
-  const name = volume?.name || id;
+  const name = volume?.name || sharing.name || id;
+  const ref = volume ? typedName(volume) : id;
   const thing = whose(volume?.owner, `volume ${name}`);
-  const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}?if_unused=1`} what=${`Delete ${thing}?`} disabled=${notYours(volume.owner)} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
-    consequence="For a day it can be brought back; then all its files and versions are lost." command=${`hostctl volume delete ${name}`} />`;
-  return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${ChangeKind} volume=${volume} /><${Sharing} kind="volume" of=${volume} />${remove}`} command=${tab === "conflicts" ? `hostctl volume conflicts ${name}` : `hostctl volume ls ${name} /${query("path")}`}>
-    <${Loaded} of=${shown}>${() => html`
-      <${volume.is_live ? LiveFacts : Facts} id=${id} rows=${[["Owner", volume.owner || "everybody"], ["Access", accessOf(volume)]]} />
+  const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}?if_unused=1`} what=${`Delete ${thing}?`} disabled=${lacks(volume, "own")} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
+    consequence="For a day it can be brought back; then all its files and versions are lost." command=${`hostctl volume delete ${ref}`} />`;
+  return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${ChangeKind} volume=${volume} /><${Sharing} kind="volume" of=${volume} />${remove}`} command=${!volume ? "" : tab === "conflicts" ? `hostctl volume conflicts ${ref}` : `hostctl volume ls ${ref} /${query("path")}`}>
+    ${sharing.access === "none" ? html`<${Private} of=${sharing} />` : html`<${Loaded} of=${shown}>${() => html`
+      <${volume.is_live ? LiveFacts : Facts} id=${id} rows=${[["Owner", volume.owner || "everybody"], ["Shared with", sharedWith(volume)]]} />
       <${Tabs} tabs=${[["files", "Files"], ["versions", "Versions"], ["conflicts", lost ? `Conflicts (${digits(lost)})` : "Conflicts"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "conflicts" ? html`<${Conflicts} id=${id} name=${name} shown=${conflicts} />` : tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} thing=${thing} />` : html`<${Files} isLive=${volume.is_live} id=${id} name=${name} thing=${thing} />`}`}<//>
+      ${tab === "conflicts" ? html`<${Conflicts} volume=${volume} shown=${conflicts} />` : tab === "versions" ? html`<${Usage} id=${id} /><${Versions} volume=${volume} thing=${thing} />` : html`<${Files} volume=${volume} thing=${thing} />`}`}<//>`}
   <//>`;
 }
 
-/** @param {{id: string, name: string, thing: string, isLive: boolean}} props */
-function Files({ id, name, thing, isLive }) {
+/** @param {{volume: api.ObjectInfo, thing: string}} props */
+function Files({ volume, thing }) {
+  const { id, is_live: isLive } = volume;
+  const refused = refusal("user") || lacks(volume, "change");
   const path = query("path");
   // This saves a live volume once. A listing that did so at each change would never stop saving.
   useResource(isLive ? `/volumes/${id}/files?limit=1&path=/${encodeURIComponent(path)}` : null);
@@ -55,24 +60,24 @@ function Files({ id, name, thing, isLive }) {
     setBusy("");
   };
   /** @param {DragEvent} event */
-  const drop = (event) => (event.preventDefault(), event.dataTransfer && !refusal("user") && upload(event.dataTransfer.files));
+  const drop = (event) => (event.preventDefault(), event.dataTransfer && !refused && upload(event.dataTransfer.files));
   const last = (/** @type {any} */ file) => file.path.split("/").at(-1);
   const columns = [
     { name: "Name", grow: true, by: last, of: (/** @type {any} */ file) => file.type === "directory" ? html`<button class="link-like" onClick=${() => setQuery({ path: file.path.replace(/^\//, ""), file: null })}>${last(file)}/</button>`
       : html`<button class="link-like" onClick=${() => setQuery({ file: file.path })}>${last(file)}</button>` },
     { name: "Size", right: true, by: (/** @type {any} */ file) => file.size_bytes, of: (/** @type {any} */ file) => (file.type === "file" ? bytes(file.size_bytes) : "–") },
     { name: "Changed", right: true, by: (/** @type {any} */ file) => file.mtime_ns, of: (/** @type {any} */ file) => html`<${Ago} at=${file.mtime_ns / 1000} />` },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ file) => html`<${Action} text="Remove" danger path=${`/volumes/${id}/remove`} body=${() => ({ path: file.path, recursive: true })} what=${`Remove ${last(file)} from ${thing}?`} done="It is removed"
-      consequence="Earlier versions of the volume keep it." command=${`hostctl volume rm ${name} ${file.path}`} />` },
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ file) => html`<${Action} text="Remove" danger disabled=${refused} path=${`/volumes/${id}/remove`} body=${() => ({ path: file.path, recursive: true })} what=${`Remove ${last(file)} from ${thing}?`} done="It is removed"
+      consequence="Earlier versions of the volume keep it." command=${`hostctl volume rm ${typedName(volume)} ${file.path}`} />` },
   ];
   const open = query("file");
-  return html`<${Folders} path=${path} root=${name} go=${(/** @type {string} */ to) => setQuery({ path: to.slice(1), file: null })}>
-      <label class="button"><input class="unseen" type="file" multiple disabled=${!!refusal("user") || !!busy} onChange=${(/** @type {any} */ e) => upload(e.target.files)} />${busy ? `Uploading ${busy}` : "Upload files"}</label>
+  return html`<${Folders} path=${path} root=${volume.name || id} go=${(/** @type {string} */ to) => setQuery({ path: to.slice(1), file: null })}>
+      <label class="button" title=${refused}><input class="unseen" type="file" multiple disabled=${!!refused || !!busy} onChange=${(/** @type {any} */ e) => upload(e.target.files)} />${busy ? `Uploading ${busy}` : "Upload files"}</label>
     <//>
     ${open ? html`<${Preview} name=${open} path=${`/volumes/${id}/content?path=${encodeURIComponent(open)}`} close=${() => setQuery({ file: null })} />` : null}
     <div onDragOver=${(/** @type {DragEvent} */ event) => event.preventDefault()} onDrop=${drop}>
       <${Loaded} of=${shown}>${(/** @type {any} */ data) => data.items.length ? html`<${Table} rows=${data.items} columns=${columns} name="files" id=${(/** @type {any} */ file) => file.path} />`
-        : html`<${Empty} title="Nothing in here" command=${`hostctl volume put ${name} LOCAL-FILE`}>Drop files here, or upload them from a command line.<//>`}<//>
+        : refused ? html`<${Empty} title="Nothing in here" />` : html`<${Empty} title="Nothing in here" command=${`hostctl volume put ${typedName(volume)} LOCAL-FILE`}>Drop files here, or upload them from a command line.<//>`}<//>
     </div>`;
 }
 
@@ -89,8 +94,9 @@ async function put(id, folder, file) {
   await request("POST", `/volumes/${id}/upload`, { files: [{ path, digest, size_bytes: file.size }], force: true });
 }
 
-/** @param {{id: string, thing: string}} props */
-function Versions({ id, thing }) {
+/** @param {{volume: api.ObjectInfo, thing: string}} props */
+function Versions({ volume, thing }) {
+  const { id } = volume;
   const shown = useResource(`/volumes/${id}/versions`, "state");
   const columns = [
     { name: "Version", of: (/** @type {any} */ each) => each.version },
@@ -100,8 +106,8 @@ function Versions({ id, thing }) {
     { name: "Written by", grow: true, of: (/** @type {any} */ each) => (each.writer === "live" ? "its directory" : each.writer ? html`<a class="mono" href=${`/containers/${each.writer}`}>${each.writer}</a>` : "a client") },
     { name: "Read by", of: readersOf },
     { name: "When", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.version === shown.data.items[0].version ? "" : html`<${Action} text="Restore" path=${`/volumes/${id}/restore`} body=${() => ({ version: each.version })}
-      what=${`Restore version ${each.version} of ${thing}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${id} ${each.version}`} />` },
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.version === shown.data.items[0].version ? "" : html`<${Action} text="Restore" disabled=${lacks(volume, "own")} path=${`/volumes/${id}/restore`} body=${() => ({ version: each.version })}
+      what=${`Restore version ${each.version} of ${thing}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${typedName(volume)} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => String(each.version)} />`}<//>`;
 }

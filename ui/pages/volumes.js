@@ -21,7 +21,7 @@ function Create() {
   const [name, setName] = useState("");
   const [kind, setKind] = useState("versioned");
   return html`<${Action} text="New volume" what="New volume" path="/objects" body=${() => ({ kind: "volume", name, create: "new", live: liveSettings(kind) })} done=${`${name} is there`} command=${`hostctl volume create ${name || "NAME"}${kind === "versioned" ? "" : flagOf(kind)}`}
-    consequence="Files that all containers share; every version can be restored.">
+    consequence="It is private until you share it. Every version of its files can be restored.">
     <label>Name <input required pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
     <${KindChoice} kind=${kind} choose=${setKind} />
   <//>`;

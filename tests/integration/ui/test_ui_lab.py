@@ -131,7 +131,7 @@ def test_an_array_has_tasks_with_logs_and_files(tab, jobs):
     page.get_by_role("button", name="loss.csv").click()
     expect(page.locator(".preview td").first).to_have_text("2")
     other = tab(user="ada").open(f"/jobs/{jobs['seeds']}?tab=files")
-    expect(other.locator("main")).to_contain_text("only cleo and operators")
+    expect(other.locator("main")).to_contain_text("private, and cleo can share it")
     expect(other.get_by_role("cell", name="2/loss.csv")).to_have_count(0)
     expect(other.get_by_role("link", name="Download")).to_have_count(0)
 
@@ -149,11 +149,12 @@ def test_the_log_of_a_gang_is_read_by_rank(tab, users):
 
 def test_a_secret_is_shared_by_its_owner_alone(tab, users):
     users.hostctl("ada", "secret", "create", "wandb", "KEY=1")
-    row = tab(user="bob").open("/secrets?user=ad").get_by_role("row").filter(has_text="wandb")
-    expect(row).to_contain_text("private")
+    page = tab(user="bob").open("/secrets?user=ad")
+    expect(page.locator("main")).to_contain_text("No secrets yet")
+    users.hostctl("ada", "secret", "share", "wandb")
+    row = page.get_by_role("row").filter(has_text="wandb")
+    expect(row).to_contain_text("the lab (read)")
     expect(row.get_by_role("button", name="Share")).to_be_disabled()
-    act(tab(user="ada").open("/secrets?mine=1"), "Share")
-    expect(row).to_contain_text("shared")
 
 
 def test_a_schedule_is_run_and_paused_by_its_owner_alone(tab, users):

@@ -60,9 +60,9 @@ def ada(host):
 
 
 @pytest.fixture(scope="module")
-def image(host):
+def image(ada):
     build = {"recipe": {"steps": [{"op": "from", "image": "debian_slim"}]}, "name": "plain"}
-    return list(host.client().lines("POST", "/api/v1/builds", build))[-1]["image_id"]
+    return list(ada.client.lines("POST", "/api/v1/builds", build))[-1]["image_id"]
 
 
 @pytest.fixture(scope="module")

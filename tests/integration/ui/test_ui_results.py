@@ -1,4 +1,4 @@
-"""A sweep's page, the comparison of jobs, and the actions that keep and share results."""
+"""A sweep's page, the comparison of jobs, and the actions that keep results."""
 
 import json
 import re
@@ -100,14 +100,11 @@ def test_a_run_shows_its_pictures_and_attempts_and_names_stay_text(tab, diverged
 
 
 @pytest.mark.long
-def test_a_job_is_kept_shared_and_compared(tab, diverged):
+def test_a_job_is_kept_and_compared(tab, diverged):
     page = tab(bypass_csp=True).open("/jobs/rates")
     page.get_by_role("button", name="Keep").click()
     expect(page.locator(".facts").first).to_contain_text("never: it is kept")
     act(page, "Let expire")
-    act(page, "Share")
-    page.get_by_role("button", name="Stop sharing").click()
-    expect(page.get_by_role("button", name="Stop sharing")).to_have_count(0)
     page.get_by_role("link", name="Compare").click()
     page.get_by_label("Add a job").select_option(diverged)
     expect(page.locator("tbody tr").last).to_contain_text("odd *")

@@ -1,6 +1,6 @@
 // The page that compares the runs of chosen jobs.
 import { html } from "../../vendor/preact.js";
-import { commandLine } from "../../lib/jobs.js";
+import { commandLine } from "../../lib/fmt.js";
 import { useResource } from "../../lib/live.js";
 import { Empty, Loaded, Page } from "../../lib/page.js";
 import { query, setQuery } from "../../lib/router.js";
@@ -28,7 +28,8 @@ export default function Compare() {
     const remove = () => choose(jobs.filter((other) => other !== id));
     return html`<button aria-label=${`Remove ${name}`} onClick=${remove}>${name} ✕</button>`;
   };
-  const offered = [...known.values()].filter((job) => !job.schedule && !jobs.includes(job.id));
+  const offered = [...known.values()]
+    .filter((job) => !job.schedule && !job.is_withheld && !jobs.includes(job.id));
   const download = jobs.length > 0 &&
     html`<a class="button" download href=${`/api/v1${resultsPath(jobs, ".csv")}`}>Download CSV</a>`;
   const words = [...jobs, ...(query("metric") ? ["--metric", query("metric")] : [])];

@@ -1,12 +1,11 @@
-// What a job's page leads with: curves and pictures, and the actions that keep and share them.
+// What a job's page leads with: curves and pictures, and the actions that keep them.
 import { html, useEffect, useMemo, useState } from "../../vendor/preact.js";
+import { lacks, notOpen } from "../../lib/access.js";
 import { Action } from "../../lib/action.js";
 import { request } from "../../lib/api.js";
 import { look } from "../../lib/files.js";
 import { count, moment } from "../../lib/fmt.js";
-import { useForm } from "../../lib/form.js";
-import { commandLine, tellNotes } from "../../lib/jobs.js";
-import { notOpen, notYours, whose } from "../../lib/owners.js";
+import { whose } from "../../lib/owners.js";
 import { Runs, useResults } from "./runs.js";
 
 const CHARTS = 3;
@@ -84,27 +83,15 @@ export function expiryOf(record) {
 
 /** @param {{job: api.JobDetails, record: api.JobProvenance | undefined}} props */
 export function ResultActions({ job, record }) {
-  const { values, field } = useForm({ users: "" });
   const id = job.id.split("_")[0];
-  const users = values.users.split(/[\s,]+/).filter(Boolean);
   const thing = whose(job.owner, `job ${job.name}`);
-  const disabled = notYours(job.owner);
+  const disabled = lacks(job, "own");
   const keep = { path: `/jobs/${id}/keep`, disabled, body: () => ({ is_kept: !record?.is_kept }) };
-  const share = { path: `/jobs/${id}/share`, disabled, after: tellNotes };
-  const named = users.flatMap((user) => ["--with", user]);
   if (job.schedule) return null;
   return html`<a class="button" href=${`/compare?jobs=${job.id}`}>Compare</a>
     ${record?.is_kept
       ? html`<${Action} text="Let expire" ...${keep} what=${`Let ${thing} expire?`}
           consequence="If it is older than the lab keeps jobs, it is deleted soon with its files."
           command=${`hostctl job keep --undo ${id}`} done=${`${job.name} is no longer kept`} />`
-      : html`<${Action} text="Keep" ...${keep} done=${`${job.name} is kept`} />`}
-    <${Action} text="Share" ...${share} what=${`Share ${thing}?`} body=${() => ({ users })}
-      consequence="They get its code, files and curves, but not your home, secrets or volumes."
-      command=${commandLine(["hostctl", "job", "share", id, ...named])}
-      done=${`${job.name} is shared`}>
-      <label>With <input placeholder="all members" ...${field("users")} /></label>
-    <//>
-    ${!!record?.shared_with?.length && html`<${Action} text="Stop sharing" ...${share}
-      body=${() => ({ is_shared: false })} done=${`${job.name} is no longer shared`} />`}`;
+      : html`<${Action} text="Keep" ...${keep} done=${`${job.name} is kept`} />`}`;
 }
