@@ -490,8 +490,6 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     allow_submit: bool = False
     is_shared_by_name: bool = False
     """Its owner has named the caller as a reader, which lets a viewer open it too."""
-    is_shared_with_you: bool = False
-    """The job is another user's, who has let the caller read it."""
     attempts: list[JobAttemptInfo]
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []

@@ -23,7 +23,7 @@ from hostd.api.auth.job_access import (
 )
 from hostd.api.auth.names import requested_job
 from hostd.api.auth.owner_rules import check_build
-from hostd.api.auth.ownership import access_to, check_objects, check_owner
+from hostd.api.auth.ownership import check_objects, check_owner
 from hostd.api.auth.redaction import job_for
 from hostd.api.auth.unix_identity import (
     author_of,
@@ -37,7 +37,6 @@ from hostd.api.routes.events import add_to_event, note_about, note_change
 from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.api.shared_views import shared_view
 from hostd.config import Config
-from hostd.control.access import things
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
 from hostd.control.jobs.file_purges import FilePurges
 from hostd.control.jobs.job_updates import JobUpdates, changes_program
@@ -190,10 +189,8 @@ async def show_job(
         details = replace(details, notes=[*details.notes, *deleted])
     if purged := await purge_notice(store, *found):
         details = replace(details, notes=[*details.notes, purged])
-    access = access_to(request, things.of_job(found.row))
     is_by_name = is_named_reader(store, request, found.row)
-    details = replace(details, access=access, is_shared_by_name=is_by_name)
-    return job_for(request, replace(details, is_shared_with_you=access in ("read", "change")))
+    return job_for(request, replace(details, is_shared_by_name=is_by_name))
 
 
 @route(

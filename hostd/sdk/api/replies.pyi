@@ -970,7 +970,6 @@ class JobDetails(TypedDict):
     values: dict[str, str]
     allow_submit: bool
     is_shared_by_name: bool
-    is_shared_with_you: bool
     attempts: list[JobAttemptInfo]
     task_states: list[tuple[Literal["cancelled", "failed", "held", "queued", "running", "succeeded"], str]]
     causes: list[FailureCause]

@@ -265,7 +265,7 @@ def test_a_shared_job_is_read_by_those_colleagues_alone_and_changed_by_none(lab,
     ]
     assert f"{lab.bo.name} (read)" in lab.ada.run("job", "share", ref, "--with", lab.bo.name).stdout
 
-    assert lab.bo.job(ref).info()["is_shared_with_you"]
+    assert lab.bo.job(ref).info()["access"] == "read"
     assert lab.bo.origins(f"{lab.ada.name}\n") == [(ref, "", "model")]
     assert lab.cy.origins(f"{lab.ada.name}\n") == []
     for read in reads:
