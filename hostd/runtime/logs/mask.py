@@ -40,9 +40,10 @@ def spellings(text: bytes) -> set[bytes]:
         repr(decoded)[1:-1].encode(),
         repr(text)[2:-1].encode(),
         text.replace(b"\\", b"\\\\").replace(b'"', b'\\"'),
+        re.sub(rb'(["$`\\])', rb"\\\1", text),
         text.replace(b"'", b"'\\''"),
         text.replace(b"'", b"'\"'\"'"),
-        re.sub(rb"""([ !"#$&'()*;<>?\[\\\]^`{|}])""", rb"\\\1", text),
+        re.sub(rb"""([ !"#$&'()*,;<>?\[\\\]^`{|}])""", rb"\\\1", text),
     }
     return {each for each in found if len(each) >= _HEAD_BYTES and b"\n" not in each}
 

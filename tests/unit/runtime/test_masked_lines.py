@@ -153,3 +153,13 @@ def test_a_very_long_value_is_hidden_whole():
 @pytest.mark.parametrize("shift", range(8))
 def test_a_line_of_a_long_key_is_found_at_any_offset(shift):
     assert logged({"KEY": PEM}, "." * shift + PEM_LINES[7]) == "." * shift + "(hidden)"
+
+
+@pytest.mark.parametrize("shell", ["bash", "sh"])
+@pytest.mark.parametrize("value", ["Yk9$mQ!2vLp7w", "Yk9$mQ'2vLp7w", 'Yk9`m,Q" \\vLp7w'])
+@pytest.mark.parametrize("script", ["export -p", "set", 'bash -c \'printf "%q\\n" "$KEY"\''])
+def test_the_variables_that_a_real_shell_lists_are_masked(shell, value, script):
+    env = {"KEY": value, "PATH": "/usr/bin:/bin"}
+    done = subprocess.run([shell, "-c", script], env=env, capture_output=True, check=True)
+    assert "Lp7w" in done.stdout.decode()
+    assert "Lp7w" not in logged({"KEY": value}, done.stdout.decode())
