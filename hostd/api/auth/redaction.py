@@ -7,6 +7,7 @@ the scheduler has written it.
 
 from __future__ import annotations
 
+import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -14,12 +15,14 @@ from hostd.api.auth.ownership import access_to, may_access
 from hostd.api.auth.parts import auth_parts
 from hostd.control.access import things
 from hostd.model import AppInfo, CallDetails, CallInfo, ContainerInfo
+from hostd.model.base import Reply
 from hostd.model.builds import BuildInfo
 from hostd.model.jobs import JobDetails, JobInfo
 from hostd.model.slurm import SlurmTask
 from hostd.model.work import WorkInfo
 from hostd.shared.addresses import hide_passwords
 from hostd.store.access.rule import Thing
+from hostd.store.work.job_records import JobRow
 
 
 def job_for[J: JobInfo](request: web.Request, job: J) -> J:
@@ -107,3 +110,18 @@ def work_for(request: web.Request, work: WorkInfo, thing: Thing) -> WorkInfo:
     if is_from_scheduler or may_access(request, thing, "see"):
         return work
     return replace(work, reason="")
+
+
+def _without_passwords(value: object) -> object:
+    if isinstance(value, dict):
+        return {key: _without_passwords(each) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_without_passwords(each) for each in value]
+    return hide_passwords(value) if isinstance(value, str) else value
+
+
+def record_for[R: Reply](request: web.Request, record: R, *jobs: JobRow) -> R:
+    """Return a record that quotes jobs' commands, with passwords only if who asks owns them all."""
+    if all(may_access(request, things.of_job(each), "own") for each in jobs):
+        return record
+    return msgspec.convert(_without_passwords(msgspec.to_builtins(record)), type(record))

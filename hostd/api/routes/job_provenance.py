@@ -21,7 +21,7 @@ from hostd.api.auth.ownership import (
     is_exempt,
     may_use,
 )
-from hostd.api.auth.redaction import job_for
+from hostd.api.auth.redaction import job_for, record_for
 from hostd.api.auth.unix_identity import check_home_owner
 from hostd.api.file_stream import send_content
 from hostd.api.route import body_of, route, whole_number
@@ -85,7 +85,7 @@ async def show_provenance(
         attempt = await provenance.attempt_read_by(
             found, await requested_job(store, request, reader)
         )
-    return await provenance.of(found, attempt)
+    return record_for(request, await provenance.of(found, attempt), found.row)
 
 
 @route(
@@ -104,9 +104,10 @@ async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: st
     first, second = [e._replace(row=await as_run(store, *e)) for e in (first, second)]
     for each in (first, second):
         check_home_owner(request, each.row)
-    return await diffs.between(
+    diff = await diffs.between(
         _with_values(first), _with_values(second), partial(may_use, request), who=owner_of(request)
     )
+    return record_for(request, diff, first.row, second.row)
 
 
 @route(
@@ -127,7 +128,7 @@ async def keep_job(
         found = await _owned(store, request, ref)
     await provenance.keep(found, is_kept=is_kept)
     add_to_event(request, ": it is kept" if is_kept else ": it expires")
-    return await provenance.of(found)
+    return record_for(request, await provenance.of(found), found.row)
 
 
 @route("GET /kept-jobs", public=False, grows=True)

@@ -13,6 +13,7 @@ from hostd.errors import PermissionDeniedError
 from hostd.model import BucketMount, Mount, VolumeMount
 from hostd.model.job_provenance import JobReplay
 from hostd.model.jobs import JobProgram
+from hostd.shared.addresses import hide_passwords
 from hostd.store import ObjectRow, Store
 from hostd.store.access import rule
 from hostd.store.work.job_records import JobRow
@@ -65,6 +66,8 @@ class SharedJobs:
         if not any(each.has_variables for each in grants):
             names = program.variable_names()
             missing += [f"the value of --env {key}" for key in names if key not in wanted.env]
+            if any(hide_passwords(word) != word for word in program.command):
+                missing.append("the password in its command")
             missing += ["the variables of its #SBATCH lines"] if program.slurm else []
         return list(filter(None, missing))
 

@@ -13,6 +13,7 @@ from hostd.control.results.arguments import arguments_of, differing
 from hostd.control.results.run import Run
 from hostd.jobs.sweeps import program_of_task, values_of
 from hostd.model.jobs import JobProgram
+from hostd.shared.addresses import hide_passwords
 
 RESOURCES: Final = ("--gpus", "--nodes", "--cpu", "--memory")
 PRIVATE_COLUMNS_MAX: Final = 12
@@ -39,7 +40,8 @@ def inputs_of(
     for run in runs:
         own = values_of(run.row.program, run.position)
         task = _program(run, blanked)
-        found.append(own if has_one_command else own | arguments_of(task.command))
+        words = task.command if run.shows_variables else tuple(map(hide_passwords, task.command))
+        found.append(own if has_one_command else own | arguments_of(words))
         env = {f"${name}": task.env[name] for name in changed if name in task.env}
         variables.append(env if run.shows_variables else None)
     _add_private(found, variables, notes)
