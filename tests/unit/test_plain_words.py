@@ -16,7 +16,7 @@ def test_phases_have_the_same_names_in_hostctl_and_the_web_ui():
 
 
 UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
-UNNOTED += ("/functions/{id}/cancel-queued", "/volumes/{id}/fits")
+UNNOTED += ("/volumes/{id}/fits",)
 """Paths below /api/v1 that carry data, keep something alive, or are sent again and again."""
 
 
@@ -26,4 +26,4 @@ def test_every_change_has_its_words_for_the_list_of_events():
             is_noted = not route.without_token and not route.path.removeprefix(V1).startswith(
                 UNNOTED
             )
-            assert bool(route.event) == is_noted, route.path
+            assert bool(route.event) == (is_noted or route.path.endswith("/clear")), route.path

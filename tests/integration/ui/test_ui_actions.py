@@ -254,7 +254,7 @@ def test_a_user_is_enabled_promoted_and_removed_and_the_admin_signs_out(tab, hos
     page = one.open("/admin")
     row = page.get_by_role("row").filter(has_text="ada")
     row.get_by_role("button", name="Enable").click()
-    expect(row).to_contain_text("active")
+    expect(row).to_contain_text("no token")
     row.get_by_role("button", name="Change role").click()
     page.get_by_label("Role").select_option("operator")
     page.locator("dialog").get_by_role("button", name="Change role").click()

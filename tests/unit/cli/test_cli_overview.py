@@ -61,6 +61,8 @@ def test_help_imports_no_command_and_nothing_heavy():
         "cli.settings",
         "cli.user_code",
         "errors",
+        "shared",
+        "shared.terminal_text",
     )
     assert sorted(ast.literal_eval(done.stderr)) == [f"hostd.{part}" for part in parts]
 

@@ -179,7 +179,9 @@ def wake_model(lab, **fields):
         env={"HOSTD_MODEL_NAME": "chat"},
         mounts=[VolumeMount(path="/model", volume_id=DATA.volume_id)],
     )
-    function = SimpleNamespace(id="fu-0", app_id="ap-0", spec=spec, layers=["im-0"])
+    function = SimpleNamespace(
+        id="fu-0", app_id="ap-0", spec=spec, layers=["im-0"], difference=None
+    )
     request = request_of(function, name="chat")
     lab.train("chat", kind=request.kind, volumes=request.volumes, **fields)
 

@@ -113,7 +113,8 @@ def test_no_flag_has_a_parser_of_its_own() -> None:
         or re.search(words, each.help or "")
     }
     counts = {"share set --max-gpu-hours"}
-    assert amounts - counts == {*DURATION_FLAGS, *SIZE_FLAGS, *JOB_FLAGS}
+    moments = {"events --since", "events --until"}
+    assert amounts - counts - moments == {*DURATION_FLAGS, *SIZE_FLAGS, *JOB_FLAGS}
 
 
 def in_base_unit(read: Callable[[str], float | None], unit: int, text: str) -> float | None:

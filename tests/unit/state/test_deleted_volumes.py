@@ -105,7 +105,7 @@ def test_only_its_owner_brings_it_back_or_gives_it_up_and_within_their_quota(own
             ada.request("POST", f"{path}/undelete", {})
         assert hostctl("quota", "--user", "ada", "none") == 0
         assert ada.request("POST", f"{path}/undelete", {}) == made
-        assert (hostctl("delete", "hers"), hostctl("purge", "hers")) == (0, 0)
+        assert (hostctl("delete", "ada/hers"), hostctl("purge", "ada/hers")) == (0, 0)
         with pytest.raises(NotFoundError, match="within the last day"):
             ada.request("POST", f"{path}/undelete", {})
 

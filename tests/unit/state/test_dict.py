@@ -77,7 +77,7 @@ def test_names_and_their_errors():
     with pytest.raises(NotFoundError, match="dict nowhere does not exist"):
         hostd.Dict.from_name("nowhere").get("a")
     with pytest.raises(InvalidError, match="not a name"):
-        hostd.Dict.from_name("a/b")
+        hostd.Dict.from_name("a/b/c")
     with pytest.raises(InvalidError, match="cannot be made directly"):
         hostd.Dict()
     hostd.Dict.objects.create("named")
