@@ -135,7 +135,7 @@ class PublishApp(Change, frozen=True, kw_only=True):
     is_for_lab: bool = False
     """A new app is shared with the lab, as a served model is."""
     shared_as: str = ""
-    """A new app gets the grants of this one, of which it runs an earlier version."""
+    """A new app gets the grants of this one, which it continues or of which it runs a version."""
 
 
 class TagApp(Change, frozen=True, kw_only=True):
@@ -239,7 +239,13 @@ def _publish_app(db: sqlite3.Connection, _index: int, command: PublishApp) -> Pu
             (app_id, command.environment, command.name, command.state, command.at_us),
         )
         copy_grants(db, command.shared_as, app_id)
-        if command.is_for_lab:
+        if command.state == "deployed":
+            db.execute(
+                "DELETE FROM stopped_shared_apps WHERE app_id IN"  # noqa: S608
+                f" (SELECT id FROM apps WHERE environment = ? AND name = ? AND {OWNER} = ?)",
+                (command.environment, command.name, command.owner),
+            )
+        if command.is_for_lab and not command.shared_as:
             grant(db, app_id, LAB, "see")
     version = _add_version(db, app_id, command)
     set_owner(db, app_id, command.owner)
@@ -331,8 +337,8 @@ def _stop_app(db: sqlite3.Connection, _index: int, command: StopApp) -> bool:
     ).rowcount
     drop_schedules(db, command.id)
     old = db.execute(
-        "SELECT id FROM apps WHERE state = 'stopped' ORDER BY stopped_at_us DESC, id LIMIT -1"
-        " OFFSET ?",
+        "SELECT id FROM apps WHERE state = 'stopped' AND id NOT IN stopped_shared_apps"
+        " ORDER BY stopped_at_us DESC, id LIMIT -1 OFFSET ?",
         (STOPPED_KEPT,),
     ).fetchall()
     db.executemany("DELETE FROM app_versions WHERE app_id = ?", old)
@@ -424,6 +430,11 @@ class Apps:
     async def deployed(self, environment: str, name: str) -> list[AppRow]:
         """Return everybody's deployed apps of a name, the oldest first."""
         where = "WHERE environment = ? AND name = ? AND state = 'deployed' ORDER BY created_at_us"
+        return [AppRow(*row) for row in await self._reader.rows(_APPS + where, (environment, name))]
+
+    async def stopped_while_shared(self, environment: str, name: str) -> list[AppRow]:
+        """Return the shared apps of a name that have stopped, and were not deployed again."""
+        where = "WHERE id IN stopped_shared_apps AND environment = ? AND name = ? ORDER BY id"
         return [AppRow(*row) for row in await self._reader.rows(_APPS + where, (environment, name))]
 
     async def running_earlier_versions(self, app_id: str) -> list[str]:

@@ -145,6 +145,10 @@ async def rollback(store: Store, apps: Apps, request: web.Request) -> None:
     await app_changer(store, apps, request)
     wanted = await body_of(request, RollbackRequest)
     row = await store.apps.get((await apps.find_app(request.match_info["id"])).id)
+    if row is not None and row.state != "deployed":  # The version goes to the app's successor.
+        ref = f"{row.owner}/{row.name}"
+        if successor := await find_deployed(store, row.environment, ref, row.owner):
+            check_access(request, things.of_app(store, successor), "change")
     if row is not None and (version := wanted.version or row.version - 1):
         specs = (await store.apps.definition(row.id, version)).specs()
         mounts = [mount for spec in specs for mount in spec.mounts]

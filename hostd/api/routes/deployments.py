@@ -12,8 +12,9 @@ from hostd.api.auth.names import note_owner
 from hostd.api.auth.ownership import check_access
 from hostd.api.auth.unix_identity import author_of, check_new_code
 from hostd.api.route import body_of, route, whole_number
+from hostd.api.routes.events import note_change
 from hostd.control.access import things
-from hostd.control.apps.app_names import deployed_app, find_deployed
+from hostd.control.apps.app_names import deployed_app, find_continued
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.pinned import EarlierVersions
@@ -37,6 +38,18 @@ from hostd.store import Store
 from hostd.store.apps import ENVIRONMENT_DEFAULT
 
 
+async def _note_public_endpoints(store: Store, request: web.Request, deployed: Deployment) -> None:
+    """Record in the audit log which endpoints a new version opens to everybody, or closes."""
+
+    async def public_in(version: int) -> set[str]:
+        specs = (await store.apps.definition(deployed.app.id, version)).functions if version else []
+        return {spec.name for spec in specs if spec.web and not spec.web.requires_proxy_auth}
+
+    if deployed.is_changed:
+        old, new = await public_in(deployed.version - 1), await public_in(deployed.version)
+        note_change(request, "public endpoints", old, new)
+
+
 @route(
     "POST /deployments",
     public=False,
@@ -54,13 +67,17 @@ async def deploy(
     wanted: DeployRequest,
 ) -> Deployment:
     """Publish an app, or a new version of it."""
-    owner = owner_of(request)
+    owner, shared_as = owner_of(request), ""
     keeps_owner = wanted.kind == "deployed" and store.policy.ownership
-    if keeps_owner and (row := await find_deployed(store, wanted.environment, wanted.name, owner)):
+    if keeps_owner and (row := await find_continued(store, wanted.environment, wanted.name, owner)):
         check_new_code(request, row.owner, wanted.functions)
         await check_version(store, row, wanted.functions, owner)
         note_owner(request, "app", wanted.name, name=row.name, owner=row.owner)
-    return await deployments.deploy(request_id, wanted, owner)
+        if row.state == "stopped":
+            owner, shared_as = row.owner, row.id
+    deployed = await deployments.deploy(request_id, wanted, owner, shared_as)
+    await _note_public_endpoints(store, request, deployed)
+    return deployed
 
 
 @route(
@@ -128,13 +145,21 @@ async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
     event="rolled back app {}",
 )
 async def roll_back(
-    deployments: Deployments, request_id: RequestId, owner: Owner, ref: str, wanted: RollbackRequest
+    store: Store,
+    deployments: Deployments,
+    request: web.Request,
+    request_id: RequestId,
+    owner: Owner,
+    ref: str,
+    wanted: RollbackRequest,
 ) -> Deployment:
     """Run an earlier version of an app again.
 
     The old definition becomes the newest version.
     """
-    return await deployments.roll_back(request_id, ref, wanted, owner)
+    deployed = await deployments.roll_back(request_id, ref, wanted, owner)
+    await _note_public_endpoints(store, request, deployed)
+    return deployed
 
 
 @route(

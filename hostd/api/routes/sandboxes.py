@@ -21,6 +21,8 @@ from hostd.api.entrance import Entrance, its_host
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.route import body_of, reply, route, whole_number
 from hostd.api.routes.events import note_change
+from hostd.build.ownership import Claim, record_claim
+from hostd.clock import Clock
 from hostd.control.access import things
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.apps.registration import Registration
@@ -232,12 +234,18 @@ async def tag_sandbox(
     event="made an image of sandbox {}",
 )
 async def snapshot_sandbox(
-    entrance: Entrance, snapshots: Snapshots, request: web.Request, ref: str
+    store: Store,
+    clock: Clock,
+    entrance: Entrance,
+    snapshots: Snapshots,
+    request: web.Request,
+    ref: str,
 ) -> SnapshotReply:
     """Make an image of its files."""
     sandbox = await entrance.sandbox(request, ref)
     wanted = await body_of(request, SnapshotRequest) if await request.read() else SnapshotRequest()
     image = await snapshots.of_files(sandbox, wanted)
+    await record_claim(store, image, Claim(owner_of(request)), clock.wall_us())
     return SnapshotReply(image_id=image)
 
 

@@ -78,7 +78,7 @@ class Sharing:
         """Share a thing or end that, and return what its owner should know.
 
         Raises:
-            ConflictError: somebody with whom it was to be unshared still has access another way.
+            ConflictError: unsharing changes nothing, because the access comes another way.
         """
         if wanted.with_variables and (thing.kind != "job" or wanted.access == "none"):
             raise InvalidError("only the replays of a shared job can get its variables")
@@ -101,14 +101,17 @@ class Sharing:
             is_earlier_work=rule.is_earlier_work(self.store, thing)
             or (thing.kind == "app" and self.store.grants.private_since_us != 0),
         )
+        before = rule.grants_of(self.store, thing)
         await self.store.propose(command)
         if not self.store.policy.ownership:
             return [
                 "all is shared in this lab until an admin runs hostctl cluster set ownership on"
             ]
         if wanted.access == "none":
-            self._check_closed(thing, list(grantees))
-            return []
+            left = self._still_shared(thing, list(grantees))
+            if left and wanted.owner is None and rule.grants_of(self.store, thing) == before:
+                raise left
+            return [f"{left.text}; {left.hint}"] if left else []
         return await self._notes(thing, list(grantees), wanted.access)
 
     async def _grantees(self, spelled: Sequence[str]) -> dict[str, str]:
@@ -126,7 +129,12 @@ class Sharing:
             elif each == LAB:
                 found[each] = each
             else:
-                user = await self.store.users.find(each)
+                try:
+                    user = await self.store.users.find(each)
+                except NotFoundError as error:
+                    if each not in await self.store.shares.rules("group"):
+                        raise
+                    raise NotFoundError(error.text, hint=f"the group is written @{each}") from None
                 found[user.name] = user.id
         return found
 
@@ -179,20 +187,21 @@ class Sharing:
             return (thing.id, *await self.store.apps.running_earlier_versions(thing.id))
         return (thing.id,)
 
-    def _check_closed(self, thing: Thing, grantees: Sequence[str]) -> None:
+    def _still_shared(self, thing: Thing, grantees: Sequence[str]) -> ConflictError | None:
+        """Say through whom those with whom a thing was unshared keep their access, if they do."""
         left = [each.grantee for each in rule.grants_of(self.store, thing)]
         if grantees:
             people = (each for each in grantees if each != LAB)
             groups = [GROUP_MARK + self.store.grants.groups.get(each, "") for each in people]
             left = [each for each in left if each in (*grantees, *groups, LAB)]
         if not left:
-            return
+            return None
         whom = ", ".join("the lab" if each == LAB else each for each in left)
-        ways = {"job": " or its schedule", "call": " or its app", "image": " by another owner"}
-        raise ConflictError(
-            f"{thing.title} is still shared with {whom}",
-            hint=f"that is through the lab, a group{ways.get(thing.kind, '')}; unshare it there",
-        )
+        ways = {"job": "its schedule", "call": "its app", "image": "another of its owners"}
+        hints = [f"{ways[thing.kind]} may share it too"] if thing.kind in ways else []
+        if grantees and (command := rule.share_command(thing, "", "read")):
+            hints.insert(0, f"{command.replace(' share ', ' unshare ', 1)} ends all its sharing")
+        return ConflictError(f"{thing.title} is still shared with {whom}", hint="; ".join(hints))
 
     async def _notes(self, thing: Thing, grantees: Sequence[str], access: Access) -> list[str]:
         if thing.kind == "job" and (job := await self.store.jobs.get(thing.id)) is not None:

@@ -11,7 +11,22 @@ from hostd.store.apps import AppRow
 
 async def find_deployed(store: Store, environment: str, ref: str, who: str) -> AppRow | None:
     """Return the app that ``NAME`` or ``OWNER/NAME`` means. This checks no rights."""
-    rows = await store.apps.deployed(environment, ref.rpartition("/")[2])
+    return _meant(store, ref, who, await store.apps.deployed(environment, ref.rpartition("/")[2]))
+
+
+async def find_continued(store: Store, environment: str, name: str, who: str) -> AppRow | None:
+    """Return the app whose owner and sharing a person's deploy keeps.
+
+    A team's app stays the team's when somebody stops it and deploys it again.
+    """
+    if (row := await find_deployed(store, environment, name, who)) is not None:
+        return row
+    stopped = await store.apps.stopped_while_shared(environment, name)
+    mine = [row for row in stopped if rule.allows(store, things.of_app(store, row), who, "change")]
+    return _meant(store, name, who, mine)
+
+
+def _meant(store: Store, ref: str, who: str, rows: list[AppRow]) -> AppRow | None:
     found = rule.meant_thing(store, ref, who, [things.of_app(store, row) for row in rows])
     return next((row for row in rows if found and row.id == found.id), None)
 

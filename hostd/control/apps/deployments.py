@@ -88,11 +88,13 @@ class Deployments:
     pinned: dict[str, int] = field(default_factory=dict)
     """Apps that run an earlier version, and when somebody asked for them last (monotonic)."""
 
-    async def deploy(self, request_id: str, request: DeployRequest, owner: str) -> Deployment:
+    async def deploy(
+        self, request_id: str, request: DeployRequest, owner: str, shared_as: str = ""
+    ) -> Deployment:
         """Publish an app with its tags; errors as ``publish``."""
         if request.kind == "detached":
             request_id = ""  # The app of a lost answer has no calls, and may have ended by now.
-        published = await self.publish(request_id, request, owner)
+        published = await self.publish(request_id, request, owner, shared_as)
         await self.apps.tag(published.app_id, request.tags)
         return await self._deployed(published)
 
@@ -120,8 +122,8 @@ class Deployments:
             tag=f"as version {version}",
             strategy=wanted.strategy,
         )
-        if self.store.policy.ownership:  # The name must mean this app, and not the caller's own.
-            owner = row.owner or owner
+        if self.store.policy.ownership and row.owner:
+            return await self.publish(request_id, request, row.owner, shared_as=row.id)
         return await self.publish(request_id, request, owner)
 
     async def _deployed(self, published: Published) -> Deployment:
@@ -137,7 +139,8 @@ class Deployments:
         """Make a version of an app and run it; nothing happens when it runs already.
 
         Args:
-            shared_as: the app whose sharing a new app gets.
+            shared_as: the app whose sharing a new app gets. With it, the name means the owner's app
+                alone, and none that is shared with them.
 
         Raises:
             NotFoundError: the environment, an image or a file is not there.
@@ -145,7 +148,8 @@ class Deployments:
         """
         await check_keys(self.attachments, request)
         async with self.deploying:
-            known_id, known = await self._known(request, owner)
+            ref = f"{owner}/{request.name}" if shared_as else request.name
+            known_id, known = await self._known(request, ref, owner)
             if self.store.policy.ownership and known_id is not None:
                 earlier = await self.store.apps.get(known_id)  # A teammate does not take it away.
                 owner = (earlier.owner if earlier is not None else "") or owner
@@ -193,11 +197,11 @@ class Deployments:
             return published
 
     async def _known(
-        self, request: DeployRequest, who: str
+        self, request: DeployRequest, ref: str, who: str
     ) -> tuple[AppId | None, dict[str, FunctionId]]:
         """The deployed app that this name means to a person, and the ids of its functions."""
         if request.kind == "deployed":
-            row = await find_deployed(self.store, request.environment, request.name, who)
+            row = await find_deployed(self.store, request.environment, ref, who)
             if row is not None:
                 return row.id, await self.store.apps.functions(row.id)
         return None, {}

@@ -13,7 +13,7 @@ from hostd.model.sharing import Access
 from hostd.shared.names import is_same_person
 from hostd.store import ObjectRow, Store
 from hostd.store.access import rule
-from hostd.store.apps import AppRow
+from hostd.store.apps import ENVIRONMENT_DEFAULT, AppRow
 
 
 def _used_by(specs: Sequence[FunctionSpec]) -> set[str]:
@@ -73,7 +73,12 @@ async def _check_same_objects(
         is_written = any(old.id in written_volumes(spec.mounts) for spec in present)
         needed: Access = "change" if is_written else "read"
         thing = things.of_object(old)
-        hint = f"name it {old.owner_name}/{old.name} in the code, or delete or rename the other one"
+        where = "" if new.environment == ENVIRONMENT_DEFAULT else f" --env {new.environment}"
+        hint = (
+            f"name it {old.owner_name}/{old.name} in the code, or remove the other one, which"
+            f" create_if_missing may have made just now:"
+            f" hostctl {new.kind} delete {new.name}{where}"
+        )
         if not rule.allows(store, thing, who, needed):
             command = rule.share_command(thing, who, needed)
             hint = f"{old.owner_name} can share it: {command}; then {hint}"

@@ -18,6 +18,7 @@ CREATE TABLE grants (subject TEXT NOT NULL, grantee TEXT NOT NULL, access TEXT N
 CREATE TABLE privacy (one INTEGER PRIMARY KEY CHECK (one = 1), changes INTEGER NOT NULL,
     private_since_us INTEGER NOT NULL) STRICT;
 INSERT INTO privacy VALUES (1, 0, -1);
+CREATE TABLE stopped_shared_apps (app_id TEXT PRIMARY KEY) STRICT, WITHOUT ROWID;
 """
 _KEEP_ACCESS: Final = """
 INSERT INTO grants
@@ -102,6 +103,14 @@ CREATE TRIGGER grants_go_with_image AFTER DELETE ON images BEGIN
 END;
 CREATE TRIGGER grants_go_with_app AFTER DELETE ON apps BEGIN
     DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER shared_app_stops AFTER UPDATE OF state ON apps
+WHEN old.state = 'deployed' AND new.state = 'stopped' BEGIN
+    INSERT INTO stopped_shared_apps SELECT DISTINCT subject FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER stopped_apps_go_with_user AFTER DELETE ON users BEGIN
+    DELETE FROM stopped_shared_apps
+    WHERE app_id IN (SELECT subject FROM owners WHERE owner = old.name);
 END;
 CREATE TRIGGER grants_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM grants WHERE subject = old.id;

@@ -32,6 +32,9 @@ CREATE TABLE privacy (
     private_since_us  INTEGER NOT NULL    -- the lab may see work that is older than this
 ) STRICT;
 INSERT INTO privacy VALUES (1, 0, 0);
+CREATE TABLE stopped_shared_apps (
+    app_id  TEXT PRIMARY KEY           -- apps.id; the next deploy of its name continues its sharing
+) STRICT, WITHOUT ROWID;
 
 CREATE TRIGGER grant_is_added AFTER INSERT ON grants BEGIN
     UPDATE privacy SET changes = changes + 1;
@@ -65,6 +68,14 @@ CREATE TRIGGER grants_go_with_image AFTER DELETE ON images BEGIN
 END;
 CREATE TRIGGER grants_go_with_app AFTER DELETE ON apps BEGIN
     DELETE FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER shared_app_stops AFTER UPDATE OF state ON apps
+WHEN old.state = 'deployed' AND new.state = 'stopped' BEGIN
+    INSERT INTO stopped_shared_apps SELECT DISTINCT subject FROM grants WHERE subject = old.id;
+END;
+CREATE TRIGGER stopped_apps_go_with_user AFTER DELETE ON users BEGIN
+    DELETE FROM stopped_shared_apps
+    WHERE app_id IN (SELECT subject FROM owners WHERE owner = old.name);
 END;
 CREATE TRIGGER grants_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM grants WHERE subject = old.id;

@@ -152,12 +152,40 @@ def test_a_team_deploys_runs_and_rolls_back_the_app_of_its_ci_user(lab, name):
     lab.eve.run("app", "rollback", name, "--yes", status=DENIED)
 
 
+@pytest.mark.parametrize(("who", "how"), [("ci", "deploy"), ("bob", "deploy"), ("bob", "rollback")])
+def test_a_stopped_app_stays_its_owners_and_its_teams(lab, name, who, how):
+    user = getattr(lab, who)
+    deploy(lab.ci, name, 1)
+    deploy(lab.ci, name, 2)
+    share_with_team(lab, name)
+    lab.ada.run("app", "stop", name, "--yes")
+    if how == "rollback":
+        user.run("app", "rollback", name, "--yes")
+    assert deploy(user, name, 3)["owner"] == "ci"
+    assert deploy(lab.ada, name, 4)["owner"] == "ci"
+    assert deploy(lab.eve, name, 5)["owner"] == "eve"
+    apps = [each for each in lab.olga.json("app", "list")["items"] if each["name"] == name]
+    assert sorted(each["owner"] for each in apps if each["state"] != "stopped") == ["ci", "eve"]
+
+
+def test_sharing_that_has_ended_does_not_come_back_with_an_earlier_app(lab, name):
+    first = deploy(lab.ci, name, 1)
+    deploy(lab.ci, name, 2)
+    share_with_team(lab, name)
+    lab.ci.run("app", "stop", name, "--yes")
+    deploy(lab.ci, name, 3)
+    lab.ci.run("app", "unshare", name)
+    lab.bob.run("app", "rollback", first["id"], "--yes", status=DENIED)
+    lab.ci.run("app", "stop", name, "--yes")
+    assert deploy(lab.bob, name, 4)["owner"] == "bob"
+
+
 def test_a_teammates_deploy_does_not_swap_the_apps_volume_for_an_empty_namesake(lab, name):
     deploy(lab.ci, name)
     lab.ci.run("app", "share", name, "--with", "bob", "--change")
     refused = lab.bob.run("deploy", write(lab.bob, name, 2), status=ConflictError.exit_status)
     follow_hint(lab.ci, refused.stderr)
-    lab.bob.run("volume", "delete", name, "--yes")
+    lab.bob.run(*re.search(r"hostctl (volume delete \S+)", refused.stderr)[1].split(), "--yes")
     assert deploy(lab.bob, name, 2)["version"] == 2
 
 
@@ -245,3 +273,53 @@ def test_the_audit_log_says_who_shared_what_with_whom(lab, name):
     assert {each.partition(" of ada")[0] for each in wait_for("three events", changes)} == {
         f"{lead} {values}" for values in ("none to read", "read to change", "change to none")
     }
+
+
+def test_unsharing_with_one_person_succeeds_and_says_that_the_lab_still_reads(lab, name):
+    lab.ada.run("volume", "create", name)
+    lab.ada.run("volume", "share", name)
+    lab.ada.run("volume", "share", name, "--with", "bob", "--change")
+    note = " ".join(lab.ada.run("volume", "unshare", name, "--with", "bob").stderr.split())
+    assert f"still shared with the lab; hostctl volume unshare {name} ends all" in note
+    lab.ada.run("volume", "unshare", name, "--with", "bob", status=ConflictError.exit_status)
+    refused = lab.ada.run(
+        "volume", "share", name, "--with", "data", status=NotFoundError.exit_status
+    )
+    assert "@data" in refused.stderr
+
+
+def test_a_password_in_a_command_stays_with_the_jobs_owner(lab):
+    first, second = (
+        lab.ada.finish("--no-files", "true", "--from", f"https://me:pw-of-ada-{at}@git.test/r{at}")
+        for at in (1, 2)
+    )
+    ids = first.object_id, second.object_id
+    for job in (first, second):
+        with pytest.warns(UserWarning, match="a replay lacks it: the password in its command"):
+            job.share("bob")
+    for words in (("show", ids[0]), ("diff", *ids), ("compare", *ids)):
+        assert "pw-of-ada" in lab.ada.run("--json", "job", *words).stdout
+        shown = lab.bob.run("--json", "job", *words).stdout
+        assert ("git.test/r1" in shown, "pw-of-ada" in shown) == (True, False)
+    assert "password" in lab.bob.run("job", "replay", ids[0], status=DENIED).stderr
+
+
+def test_a_teammates_snapshot_of_a_sandbox_is_theirs_too(lab, name):
+    with hostd.Sandbox.create(client=lab.ada.client) as sandbox:
+        sandbox.exec("touch", f"/{name}").wait()
+        sandbox.share("bob", change=True)
+        image = lab.bob.json("sandbox", "snapshot", sandbox.object_id, "--name", name)["id"]
+    assert lab.bob.json("image", "show", name)["id"] == image
+    lab.ada.run("image", "show", image)
+    lab.eve.run("image", "show", image, status=DENIED)
+
+
+def test_the_audit_log_names_an_endpoint_that_a_deploy_has_made_public(lab, name):
+    (lab.ada.directory / "page.py").write_text(
+        f"import hostd\napp = hostd.App({name!r})\n@app.function()\n"
+        "@hostd.web_server(8000, requires_proxy_auth=False)\ndef page(): pass\n"
+    )
+    lab.ada.run("deploy", "page.py")
+    wanted = "public endpoints from none to page"
+    wait_for("its event", lambda: wanted in str(lab.olga.json("events", "--about", name)))
+    lab.ada.run("app", "stop", name, "--yes")
