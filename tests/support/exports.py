@@ -103,6 +103,8 @@ def _fill(lab, ada, bob, *, has_shared):
     (data / "weights").write_bytes(lab.weights)
     box = busybox_root(lab.top / "box")
     ada.daemon.hostctl("image", "import", str(box), "--name", "box").check_returncode()
+    if lab.is_present:
+        ada.daemon.hostctl("image", "share", "box").check_returncode()
     run(ada, "secret", "create", "keys", f"KEY={SECRET}")
     run(ada, "volume", "create", "data")
     run(ada, "volume", "put", "data", data, "/set")
@@ -127,7 +129,7 @@ def _fill(lab, ada, bob, *, has_shared):
         finish("tune", *mounts, "sh", "-c", "echo tuned | tee /in/model >/live/model")
         # A last commit that is over a quota is kept as a conflict.
         run(ada, "volume", "create", "small")
-        ada.daemon.hostctl("volume", "quota", "small", "1K").check_returncode()
+        ada.daemon.hostctl("volume", "quota", "ada/small", "1K").check_returncode()
         over = "--volume", "small:/v", "sh", "-c", "seq 900 >/v/large"
         job = run(ada, "submit", "--image", "box", "--cpu", "0.1", *over)
         wait_for("the conflict", lambda: ada.ask("GET", f"/jobs/{job}")["ended_at_us"])

@@ -111,6 +111,8 @@ def is_forbidden(request: Request, role: str, who: str) -> bool:
         return True  # The job is not shared with them by name.
     if request.key == "DELETE /proxy-tokens/{id}":
         return who == "bob" and role != "admin"
+    if request.key == "GET /memory-snapshots/{snapshot}":  # This lab has none, so it is not found.
+        return False
     if request.key == "POST /slurm/jobs":  # A token is no Unix user.
         return True
     is_of_job = request.key.startswith(("POST /jobs/", "POST /slurm/jobs/", "PUT /tensorboard"))

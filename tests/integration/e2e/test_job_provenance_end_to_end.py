@@ -116,7 +116,8 @@ def test_a_replay_names_what_is_gone_and_keep_protects_it(lab, tmp_path):
 
 def test_origin_shows_nobody_what_they_may_not_see(lab):
     ada, bo = lab.ada, lab.bo
-    private, shared = ada.volume("--private"), ada.volume()
+    private, shared = ada.volume(), ada.volume()
+    ada.run("volume", "share", shared)
     own, hidden, common = (uuid.uuid4().hex for _ in range(3))
     mounts = "--volume", f"{private}:/private", "--volume", f"{shared}:/shared"
     script = f"printf {own} >a; printf {hidden} >/private/b; printf {common} | tee c >/shared/c"

@@ -35,6 +35,7 @@ def lab(tmp_path_factory):
     with workspace_lab(tmp_path_factory) as lab:
         image = hostd.Image.debian_slim().dockerfile_commands("USER 1234")
         lab.not_root = build_whole(lab.host.client(), image, verbose=False)
+        lab.host.hostctl("image", "share", lab.not_root).check_returncode()
         yield lab
         wait_for("no mount is left", lambda: not any(lab.host.run_dir.glob("live-mounts/*")))
 

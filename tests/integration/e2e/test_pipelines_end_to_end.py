@@ -211,7 +211,7 @@ def test_a_job_submits_only_if_allowed_with_its_own_rights_and_while_it_runs(lab
     ada = lab.ada
     own, other = secret_of(ada, "given"), secret_of(ada, "other")
     (ada.directory / "driver.py").write_text(DRIVER)
-    script = f"python driver.py {own.name} {other.name} {lab.bo.volume('--private')}"
+    script = f"python driver.py {own.name} {other.name} {lab.bo.name}/{lab.bo.volume()}"
     assert (
         json.loads(output(submit(ada, script, secrets=[own]))[0])["child"]
         == PermissionDeniedError.code
@@ -240,6 +240,7 @@ def test_the_job_of_a_function_belongs_to_the_owner_of_its_app(lab):
     for name in ("allowed", "plain"):
         app.function(name=name, serialized=True, cpu=0.1, allow_submit=name == "allowed")(start)
     app.deploy(client=lab.ada.client)
+    lab.ada.run("app", "share", app.name, "--with", lab.bo.name)
     try:
         assert lab.bo.json("call", f"{app.name}.allowed") == [lab.ada.name, "succeeded"]
         refused = lab.bo.daemon.hostctl("call", f"{app.name}.plain", env=lab.bo.env)
@@ -300,7 +301,8 @@ def test_a_colleagues_replay_names_what_it_lacks_and_takes_their_own_values(lab)
         inputs={"/in": first},
     )
     output(job)
-    job.share()
+    with pytest.warns(UserWarning, match="a replay lacks it"):
+        job.share()
 
     lacks = f"secret {secret.name}; the private volume {volume} .*{first.object_id}.* --env RATE"
     with pytest.raises(PermissionDeniedError, match=lacks):
@@ -310,7 +312,8 @@ def test_a_colleagues_replay_names_what_it_lacks_and_takes_their_own_values(lab)
     own = secret_of(bo, "bo")
     replay = bo.run("-q", "job", "replay", job.object_id, "--env", "RATE=2", "--secret", own.name)
     assert output(bo.job(replay.stdout.strip())) == ["bo 2 input rows"]
-    job.share(variables=True)
+    with pytest.warns(UserWarning, match="a replay lacks it: the private secret"):
+        job.share(variables=True)
     assert output(bo.job(job.object_id).replay(secrets=[own])) == ["bo 1 input rows"]
 
 
@@ -378,7 +381,8 @@ print(tried(volumes={"/v": volume}))
 
 
 def test_a_child_stays_in_the_lab_and_gets_no_volume_that_has_become_private(lab):
-    name = lab.bo.volume()
+    name = f"{lab.bo.name}/{lab.bo.volume()}"
+    lab.bo.run("volume", "share", name, "--with", lab.ada.name, "--change")
     (lab.ada.directory / "driver.py").write_text(LATE_DRIVER)
     volumes = {"/v": hostd.Volume.from_name(name, client=lab.ada.client)}
     parent = submit(
@@ -401,6 +405,7 @@ def test_a_viewer_sees_neither_what_a_setup_exports_nor_the_names_of_files(lab):
     image = job.info()["image_id"]
 
     assert ada.api.call(routes.show_image(image))["config"]["env"]["OTHER"] == "sesame-2"
+    ada.run("image", "share", image)
     assert lab.bo.api.call(routes.show_image(image))["config"]["env"]["SWITCH"] == "1"
     builds = [
         f"/logs/{e['id']}"
@@ -408,8 +413,11 @@ def test_a_viewer_sees_neither_what_a_setup_exports_nor_the_names_of_files(lab):
         if e["owner"] == ada.name
     ]
     for user in (viewer, lab.bo):
-        for path in ("/images", f"/images/{image}", "/builds", "/events", *builds):
+        for path in ("/images", f"/images/{image}", "/builds", "/events"):
             assert b"sesame" not in user.client.read(f"/api/v1{path}"), path
+        for path in builds:
+            with pytest.raises(PermissionDeniedError):
+                user.client.read(f"/api/v1{path}")
         for request in (routes.list_job_files(job.object_id), routes.list_artifacts(job.object_id)):
             with pytest.raises(PermissionDeniedError):
                 user.api.call(request)
@@ -426,6 +434,7 @@ def test_the_files_of_a_call_are_recorded_with_its_caller_and_its_author(lab, da
         return hostd.current_function_call_id()
 
     app.deploy(client=lab.ada.client)
+    lab.ada.run("app", "share", app.name, "--with", lab.bo.name)
     try:
         call = lab.bo.json("call", f"{app.name}.write")
     finally:

@@ -8,6 +8,7 @@ import signal
 
 import pytest
 
+from hostd.errors import PermissionDeniedError
 from tests.cluster.lab import wait_for
 from tests.support.job_users import User
 from tests.support.workspaces import created, workspace_lab
@@ -72,8 +73,9 @@ def test_a_spreadsheet_gets_no_formula(ada, sweep):
     assert (rows[1]["note"], rows[1]["best =acc"]) == (f"'{NOTE}", "0.75")
 
 
-def test_a_curve_is_as_private_as_its_source(lab, ada, sweep):
-    assert set(runs_of(lab.bob, sweep.object_id)[0]["metrics"]) == {"loss"}
+def test_a_curve_is_as_private_as_its_job(lab, ada, sweep):
+    with pytest.raises(PermissionDeniedError, match="belongs to ada and is private"):
+        runs_of(lab.bob, sweep.object_id)
     ada.run("job", "share", "rates", "--with", "bob")
     assert set(runs_of(lab.bob, sweep.object_id)[0]["metrics"]) == {"loss", "=acc", "bleu"}
 
@@ -116,7 +118,8 @@ def test_variables_settings_and_scores_are_shown_to_those_who_may_see_them(lab, 
 
     depth = {"run.yaml:model.depth": "2"}
     assert seen_by(ada) == ({"$WD": "2", "$HF_TOKEN": "(value 2)", **depth}, [0.5])
-    assert seen_by(lab.bob) == ({}, [])
+    with pytest.raises(PermissionDeniedError):
+        seen_by(lab.bob)
     for job in ids:
         ada.run("job", "share", job)
     assert seen_by(lab.bob) == (depth, [0.5])

@@ -155,6 +155,8 @@ def test_stop_takes_the_filters_of_the_list_and_spares_colleagues(lab):
     def listed(*words):
         return set(lab.ada.run("sandbox", "list", "-o", "id", *words).stdout.split())
 
+    assert listed("--app", "trials") == {tagged, plain}
+    lab.bo.run("sandbox", "share", his, "--with", lab.ada.name)
     assert listed("--app", "trials") == {tagged, plain, his}
     assert listed("--app", "trials", "--mine") == {tagged, plain}
     assert listed("--user", lab.bo.name) == {his}

@@ -39,6 +39,7 @@ class Shared:
         self.volume = hostd.Volume.from_name(
             self.name, create_if_missing=True, client=lab.ada.client
         ).hydrate()
+        self.volume.share(change=True)
         self.submit = (
             "-q",
             "submit",
@@ -109,7 +110,9 @@ def test_the_names_in_a_private_volume_reach_only_its_owner(lab, shared):
     with shared.late_job(lab.ada, "echo 2 > /data/patient-$((6 * 7))") as job:
         shared.job("echo 1 > /data/patient-$((6 * 7))")
     assert "patient-42" in said(lab.ada, "job", "show", job)
-    assert "patient-42" not in said(lab.bob, "attach", job) + said(lab.bob, "job", "list", "--all")
+    attached = lab.bob.run("attach", job)
+    assert "patient-42" not in attached.stdout + attached.stderr
+    assert "patient-42" not in said(lab.bob, "job", "list", "--all")
     assert "private" in lab.bob.run("volume", "conflicts", shared.name).stderr
 
 

@@ -271,12 +271,12 @@ def test_readers_of_a_volume_may_stream_it_and_nobody_else(daemon, tmp_path):
             ("put", names[0], write(tmp_path / "d", FILES)),
         ):
             volume(daemon, *words, env=ada.env)
-        found = hostd.Volume.from_name(names[0]).object_id
+        found = hostd.Volume.from_name(names[0], client=ada.client).object_id
         with pytest.raises(PermissionDeniedError):
             bob.client.request(
                 "POST", f"/api/v1/volumes/{found}/files/batch", {"paths": ["d/empty"]}
             )
-        volume(daemon, "share", names[0], "--read-only", env=ada.env)
+        volume(daemon, "share", names[0], env=ada.env)
         volume(daemon, "get", names[0], "d", tmp_path / "back", env=bob.env)
     assert read(tmp_path / "back") == FILES
 

@@ -120,6 +120,7 @@ def sandbox(lab, who, **more):
 def deployed(lab):
     done = lab.ada.run("deploy", lab.top / "program.py")
     assert done.returncode == 0, done.stderr
+    lab.ada.run("app", "share", "identity", check=True)
 
     def call(who, name: str, *args):
         answer = who.ask("POST", f"/call/main/identity/{name}", {"args": args, "wait_s": 55})
@@ -145,6 +146,7 @@ def test_each_kind_of_work_has_its_owners_rights_and_groups(lab, deployed, kind)
         volumes = {"/h": hostd.HostDirectory(str(lab.home))}
         step = hostd.Image.from_id(lab.image).run_commands(f"({line}) > /said", volumes=volumes)
         image = build_whole(lab.ada.client, step, verbose=False)
+        lab.ada.run("image", "share", image, check=True)
         said = job(lab, None, "cat /said; stat -c %u /said /; id ada", "--image", image)
         assert "\n0\n0\n" in said, "the account's ids are not stored"
         assert "no such user" in said
@@ -166,7 +168,8 @@ def test_a_jobs_template_serves_only_its_own_user(lab):
 
 def test_such_a_job_still_writes_its_image_volumes_streams_and_results(lab, tmp_path):
     lab.bob.run("volume", "create", "results", check=True)
-    job(lab, None, "mkdir /v/d; echo 1 > /v/d/old", "--volume", "results:/v", directory="")
+    lab.bob.run("volume", "share", "results", "--change", check=True)
+    job(lab, None, "mkdir /v/d; echo 1 > /v/d/old", "--volume", "bob/results:/v", directory="")
     (project := tmp_path / "project").mkdir()
     (project / "input").write_text("1\n")
     line = (
@@ -180,7 +183,7 @@ def test_such_a_job_still_writes_its_image_volumes_streams_and_results(lab, tmp_
     lab.bob.run("job", "get", "writes", "--to", tmp_path / "got", check=True)
     assert next((tmp_path / "got").rglob("input")).read_text() == "1\n2\n"
     line = "cat /v/d/old /v/d/new; stat -c %u:%g /v/d /v/d/*"
-    seen = job(lab, None, line, "--volume", "results:/v", directory="")
+    seen = job(lab, None, line, "--volume", "bob/results:/v", directory="")
     assert seen.split() == ["1", "2", "3", "0:0", "0:0", "0:0"]
 
 
@@ -345,18 +348,21 @@ def logs(lab, job_id: str) -> str:
 
 def test_a_read_only_volume_is_written_by_its_owner_alone(lab, tmp_path):
     (file := tmp_path / "file").write_text("data\n")
-    lab.ada.run("volume", "create", "datasets", "--read-only", check=True)
+    lab.ada.run("volume", "create", "datasets", check=True)
+    lab.ada.run("volume", "share", "datasets", check=True)
     lab.ada.run("volume", "put", "datasets", file, "/file", check=True)
-    assert job(lab, lab.bob, "cat /d/file", "--volume", "datasets:/d:ro", directory="") == "data\n"
-    refusal = "others may only read it"
+    assert (
+        job(lab, lab.bob, "cat /d/file", "--volume", "ada/datasets:/d:ro", directory="") == "data\n"
+    )
+    refusal = "is shared only for reading"
     assert refusal in job(lab, lab.bob, "true", "--volume", "datasets:/d", directory="")
     assert refusal in lab.bob.run("-y", "volume", "rm", "datasets", "/file").stderr
-    assert "belongs to ada" in lab.bob.run("volume", "share", "datasets", "--writable").stderr
+    assert "belongs to ada" in lab.bob.run("volume", "share", "datasets", "--change").stderr
     lab.ada.run("-y", "volume", "delete", "datasets", check=True)
     lab.ada.run("volume", "undelete", "datasets", check=True)
-    assert "shared read-only" in lab.bob.run("volume", "list").stdout
+    assert "lab (read)" in lab.bob.run("volume", "list").stdout
     assert refusal in lab.bob.run("volume", "put", "datasets", file, "/other").stderr
-    lab.ada.run("volume", "share", "datasets", "--writable", check=True)
+    lab.ada.run("volume", "share", "datasets", "--change", check=True)
     lab.bob.run("volume", "put", "datasets", file, "/other", check=True)
 
 
@@ -372,4 +378,4 @@ def test_the_rights_and_the_guard_outlive_the_daemon(lab):
         assert box.exec("sh", "-c", "touch /v/f && id -un").stdout.read() == "ada\n"
         with pytest.raises(PermissionDeniedError, match="has the rights of ada"):
             lab.olga.ask("POST", f"/sandboxes/{box.object_id}/processes", {"args": ["true"]})
-    assert job(lab, None, "stat -c %u /v/f", "--volume", "lasting:/v", directory="") == "0\n"
+    assert job(lab, None, "stat -c %u /v/f", "--volume", "ada/lasting:/v", directory="") == "0\n"
