@@ -13,7 +13,7 @@ from hostd.build.copying import AnySource
 from hostd.build.mounts import Mount
 from hostd.build.source_times import can_be_compared
 from hostd.build.steps import RunWork
-from hostd.errors import ImageBuildError
+from hostd.errors import Error, ImageBuildError
 from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
@@ -62,6 +62,14 @@ def without_values(command: str) -> str:
         return f"{found['name']}={HIDDEN}" if is_variable else found[0]
 
     return _ASSIGNMENT.sub(hide, command)
+
+
+def may_have_exports(images: ImageStore, image: ImageId) -> bool:
+    """Return whether a project's step may have made an image, or one below it. It blocks."""
+    try:
+        return images.open_index(image).resolve(REPORT) is not None
+    except Error:
+        return True
 
 
 def work_of(step: SetUpProject, files: AnySource, secrets: Sequence[Mount]) -> RunWork:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from hostd.api.auth.admission import RequestId, owner_of, warn
 from hostd.api.auth.image_access import check_image
+from hostd.api.auth.image_variables import as_visible, check_may_export
 from hostd.api.auth.names import (
     image_names_for,
     readable_image,
@@ -75,7 +76,7 @@ async def list_images(
     names = await image_names_for(request)
     rows = [row for row in rows if may_access(request, names.thing(row.id), "read")]
     infos = await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
-    return await _with_owners(store, request, names, infos)
+    return await as_visible(request, image_store, await _with_owners(store, request, names, infos))
 
 
 @route("GET /images/{ref}", public=True, containers=image_user)
@@ -86,7 +87,8 @@ async def show_image(
     row = await requested_image(store, request, ref)
     info = await asyncio.to_thread(image_info, row, image_store)
     info = replace(info, architecture=await builder.image_architectures.of(row.id))
-    return (await _with_owners(store, request, await image_names_for(request), [info]))[0]
+    infos = await _with_owners(store, request, await image_names_for(request), [info])
+    return (await as_visible(request, image_store, infos))[0]
 
 
 @route("DELETE /images/{ref}", public=False, event="deleted image {}")
@@ -171,6 +173,7 @@ async def import_image(
 async def export_image(
     lifecycle: Lifecycle,
     store: Store,
+    image_store: ImageStore,
     builder: Builder,
     request: web.Request,
     ref: str,
@@ -180,6 +183,7 @@ async def export_image(
     The archive is one for docker, podman and skopeo, or holds only the image's files.
     """
     row = await requested_image(store, request, ref)
+    await check_may_export(request, image_store, row.id)
     exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)

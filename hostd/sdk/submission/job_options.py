@@ -295,10 +295,11 @@ def secrets(names: Sequence[str], flag: str = "--secret") -> list[str]:
 
 
 def volumes(texts: Sequence[str]) -> list[Mount]:
-    """``--volume NAME[:PATH][:ro]``; without a path it is at ``/mnt/NAME``."""
+    """``--volume [OWNER/]NAME[:PATH][:ro]``; without a path it is at ``/mnt/NAME``."""
     found = [_mount("--volume", "NAME:PATH[:ro]", text, "/mnt/") for text in dict.fromkeys(texts)]
     for number, mount in enumerate(found):
-        if not is_name(mount.source):
+        owner, slash, name = mount.source.rpartition("/")
+        if not is_name(name) or (slash and not (owner[:1].isalnum() and "/" not in owner)):
             raise InvalidError(
                 f"--volume {mount.source}: that is not the name of a volume",
                 hint="hostctl volume list shows them; --host-dir mounts a directory of the hosts",
@@ -386,7 +387,8 @@ def _mount(option: str, form: str, text: str, default_prefix: str) -> Mount:
         raise InvalidError(f"{option} is {text!r}, expected {form}")
     if not default_prefix and not parts[0].startswith("/"):
         raise InvalidError(f"{option} {text}: {parts[0]} is not an absolute path")
-    path = parts[1] if len(parts) == 2 else default_prefix + parts[0]
+    last = posixpath.basename(parts[0]) if option == "--volume" else parts[0]
+    path = parts[1] if len(parts) == 2 else default_prefix + last
     if not path.startswith("/") or ".." in path.split("/"):
         raise InvalidError(f"{option} {text}: {path} is not an absolute path without ..")
     path = posixpath.normpath("/" + path.lstrip("/"))

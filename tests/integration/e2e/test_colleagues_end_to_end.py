@@ -164,6 +164,8 @@ def test_a_job_gets_no_namesake_of_its_deleted_secret(lab):
 def imported(user, name, content):
     """Return the id of a new image of one file, and the warnings."""
     (user.directory / "file").write_text(content)
+    for path in (user.directory / "file", user.directory):
+        os.utime(path, (0, 0))  # Times are a part of an image.
     done = user.run("image", "import", ".", "--name", name)
     return done.stdout.split()[0], done.stderr
 

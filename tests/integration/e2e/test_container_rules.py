@@ -71,7 +71,7 @@ def test_it_has_the_sites_proxy_and_certificates(work):
 
 
 def test_it_has_the_package_index_and_only_a_build_has_its_password(work):
-    assert work.facts["index"].replace("admin:SECRET@", "") == INDEX
+    assert work.facts["index"].replace("admin:(hidden)@", "") == INDEX
     assert work.facts["uv"] == work.facts["index"]
     assert (work.facts["passwords"] != "0") == (work.kind == "build")
 

@@ -130,6 +130,7 @@ def test_a_shared_directory_has_the_project_and_never_the_whole_home(lab, dev):
 def test_a_colleague_gets_the_packages_as_an_image_and_nothing_private(lab, dev):
     done = lab.ada.run("workspace", "to-image", "dev", "shared")
     assert done.returncode == 0, done.stderr
+    lab.ada.run("image", "share", "shared", check=True)
     look = "python -c 'import tiny; print(tiny.WORD)'; echo $KEY $HOME; find /home /mnt -type f; which yes"
     job = submitted(lab.bob, look, workspace="", image_id="shared")
     assert output(lab.bob, job) == ["installed", "/root"]

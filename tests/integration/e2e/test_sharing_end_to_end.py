@@ -323,3 +323,17 @@ def test_the_audit_log_names_an_endpoint_that_a_deploy_has_made_public(lab, name
     wanted = "public endpoints from none to page"
     wait_for("its event", lambda: wanted in str(lab.olga.json("events", "--about", name)))
     lab.ada.run("app", "stop", name, "--yes")
+
+
+def test_owner_and_name_mount_a_colleagues_volume_beside_my_namesake(lab, name):
+    for user in (lab.ada, lab.bob):
+        user.run("volume", "create", name)
+        user.put(name, **{f"of-{user.directory.name}": "x"})
+    lab.ada.run("volume", "share", name, "--with", "bob")
+    mounts = "--volume", f"ada/{name}:ro", "--volume", f"{name}:/mine"
+    line = f"echo $(ls /mnt/{name}) $(ls /mine)"
+    for command in (
+        ("submit", "--no-files", "--wait", *mounts, line),
+        ("shell", *mounts, "-c", line),
+    ):
+        assert lab.bob.run("-q", *command).stdout.split()[-2:] == ["of-ada", "of-bob"]

@@ -78,6 +78,7 @@ def build(user, name, text):
 def test_a_job_builds_pulls_and_names_images_as_its_owner(lab):
     build(lab.ada, "shared", "FROM debian_slim\nENV WHOSE=ada\n")
     build(lab.bo, "shared", "FROM debian_slim\nENV WHOSE=bo\n")
+    lab.bo.run("image", "share", "shared", "--with", "ada")
     entrypoint = 'FROM debian_slim\nENV HOSTD_ENTRYPOINT=1\nENTRYPOINT ["echo", "through"]\n'
     expected = {
         'output(dockerfile("FROM debian_slim\\nCOPY driver.py /\\n"), "ls", "/driver.py")': "/driver.py",
