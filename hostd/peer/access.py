@@ -124,6 +124,7 @@ SERVICES: Mapping[str, Caller] = {
     "web.find_model": _LAB,
     "web.holds": _LAB,
     "web.model_engines": _LAB,
+    "web.opens": _LAB,
     "workspace.copying": _LAB,
     "workspace.save": _LAB,
     "workspace.snapshot": _LAB,

@@ -144,7 +144,7 @@ def hers(daemon, people, tmp_path_factory):
 
 OPEN_TO_READERS = (
     *("/artifacts", "/graph", "/inputs", "/result", "/fires", "/stats"),
-    "/versions",
+    *("/versions", "/artifacts/file"),
 )
 
 

@@ -22,6 +22,7 @@ def host():
         with daemon:
             root = busybox_root(Path(top, "box"))
             daemon.hostctl("image", "import", str(root), "--name", "box").check_returncode()
+            daemon.hostctl("image", "share", "box").check_returncode()
             yield daemon
 
 

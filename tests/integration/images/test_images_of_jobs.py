@@ -161,13 +161,15 @@ def test_the_right_ends_when_the_owner_may_no_longer_build(lab):
     cy = User(lab.ada.daemon, "cy", lab.ada.directory.with_name("cy"))
     (cy.directory / "driver.py").write_text(DRIVER)
     words = ("-q", "submit", "--cpu", "0.1", "--allow-submit", "driver.py")
-    wait = 'hostd.Queue.from_name("go", create_if_missing=True).get(timeout=100)'
+    go = hostd.Queue.from_name("go", create_if_missing=True, client=lab.admin)
+    go.share("cy", change=True)
+    wait = 'hostd.Queue.from_name("go").get(timeout=100)'
     job_id = cy.run(*words, wait, 'slim.publish("late")').stdout.strip()
     cy.client.close()
     job = hostd.Job.from_id(job_id, lab.admin)
     wait_for("it runs", lambda: job.info()["state"] == "running")
 
     lab.admin.request("PATCH", "/api/v1/users/cy", {"role": "viewer"})
-    hostd.Queue.from_name("go", create_if_missing=True, client=lab.admin).put("now")
+    go.put("now")
     job.wait(120)
     assert "its owner cy is a viewer" in "".join(each.text for each in job.logs.fetch())
