@@ -112,18 +112,23 @@ def _both(done):
     return done.stdout, done.stderr
 
 
-def test_ctrl_c_cancels_the_job_but_not_a_colleagues_build_of_the_same_image(ada, tmp_path):
-    gate, bob = Gate(), User(ada.daemon, "bob", tmp_path / "bob")
+@pytest.mark.parametrize("second", ["ada", "bob"])
+def test_ctrl_c_cancels_the_job_but_not_another_build_of_the_same_image(ada, tmp_path, second):
+    gate, bob = Gate(), User(ada.daemon, second, tmp_path / "second")
     for user in (ada, bob):
         write_files(user.directory, {"Dockerfile": f"FROM debian_slim\nRUN {gate.command}\n"})
     words = "--image", "Dockerfile", *MARK
     with submitting(ada, *words) as (client, job), submitting(bob, "--wait", *words) as (other, _):
         pids = gate.reached()
-        next(line for line in other.stderr if "begun" in line)
+        if second == "ada":  # Only its owner joins a build, and reads its log.
+            next(line for line in other.stderr if "begun" in line)
         client.send_signal(signal.SIGINT)
         assert client.wait(60) == 130
         assert shown(ada, job)["state"] == "cancelled"
-        assert gate.pids() == pids
+        if second == "ada":
+            assert gate.pids() == pids
+        else:
+            next(line for line in other.stderr if "begun" in line)
         gate.open()
         assert other.communicate(timeout=120)[0] == f"{gate.mark}\n"
 

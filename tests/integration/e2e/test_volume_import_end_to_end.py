@@ -64,6 +64,7 @@ def test_a_directory_is_imported_and_updated_and_nothing_is_replaced_unasked(
 
 def test_what_its_owner_may_not_read_is_named_and_fails_the_import(daemon, name, source):
     (source / "2.jpg").chmod(0o600)
+    hostd.Volume.from_name(name).share(change=True)
     with person(daemon, new_id("eve")[:20]) as eve:
         done = eve.run("volume", "import", name, str(source), "/d")
     assert done.returncode == 1
