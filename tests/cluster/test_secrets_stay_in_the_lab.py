@@ -127,6 +127,7 @@ def test_a_function_needs_the_word_too(lab, tmp_path):
 
 
 def test_a_teammate_cannot_give_the_word_for_the_owner(lab, tmp_path):
+    lab.ask("PATCH", "/cluster/policy", {"ownership": True})
     program = tmp_path / "renting.py"
     program.write_text(FUNCTION.format(options=""))
     said(lab.ada, "deploy", program)
