@@ -70,6 +70,8 @@ async def test_no_root_waits_for_the_tmpfs_of_a_large_image(host, source, monkey
 
     monkeypatch.setattr(layers, "mount_index", mount_index)
     async with host.running(WAY) as fs:
+        # Before the fetcher runs, no background work begins, and only the next mount asks again.
+        await until(lambda: fs._ready_layers._fetcher._tasks is not None)
         await fs.prepare_image(image)
         await until(lambda: tries)
         early = await fs.mount_rootfs("early", [image])
