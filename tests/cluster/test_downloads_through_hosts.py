@@ -129,6 +129,13 @@ def test_the_leader_sends_what_the_host_cannot_reach(lab, data):
 
 @pytest.mark.long
 def test_a_download_outlasts_the_leader(lab, data):
+    def is_direct():
+        before = sent_bytes(lab, 1)
+        download(lab, data)
+        return sent_bytes(lab, 1) - before < SIZES[0] // 2
+
+    # After a partition, downloads pass the leader until host 4 is connected to the holders again.
+    wait_for("a download does not pass the leader", is_direct)
     assert lab.leader() is lab.host(1)
     volume = json.loads(lab.ctl("volume", "show", "set", "-o", "json"))
     route = f"/api/v1/volumes/{volume['id']}/content?path={data.name}/shard-0000"

@@ -100,6 +100,7 @@ def test_work_is_its_roots_and_stays_so_after_a_restart(daemon, people, deploy):
     deployer, caller = people
     app = deploy(env=people[deployer])["app"]
     assert app["owner"] == deployer
+    daemon.hostctl("app", "share", app["id"], env=people[deployer]).check_returncode()
 
     done = daemon.hostctl("call", f"{app['name']}.root", env=people[caller])
     assert done.returncode == 0, done.stderr
