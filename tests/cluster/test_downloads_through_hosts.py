@@ -89,7 +89,9 @@ def test_a_range_and_a_refusal_arrive_as_from_the_leader(lab, data):
         list(client.chunks("GET", f"{route}/absent"))
 
 
-def test_a_damaged_copy_is_not_served(lab, data):
+def test_a_damaged_copy_is_not_served(lab):
+    data = lab.data_set("rotten", SIZES[:1])  # The other tests need whole copies.
+    lab.ctl("volume", "put", "set", data)
     assert download(lab, data)  # Host 4 has the right chunk list from here on.
     for number, offset in ((2, 5 * MIB), (3, 9 * MIB)):
         with lab.blob_path(number, largest(data)).open("r+b") as file:
