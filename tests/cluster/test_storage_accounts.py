@@ -19,6 +19,7 @@ NUMBERS = itertools.count()
 @pytest.fixture(scope="module")
 def lab():
     with SmallLab(2) as lab:
+        lab.ctl("image", "share", "box")
         yield lab
 
 
@@ -152,14 +153,14 @@ def test_everything_counts_for_its_owner_until_they_free_it(lab, ada):
 
 @pytest.mark.parametrize("kind", ["volume", "user"])
 def test_an_upload_over_a_quota_takes_no_byte_and_one_within_it_passes(lab, ada, kind):
-    lab.ctl(kind, "quota", ada.name, "5M")
+    lab.ctl(kind, "quota", f"{ada.name}/{ada.name}" if kind == "volume" else ada.name, "5M")
     assert "the quota is 5,242,880" in ada.put([2 * MIB] * 3).stderr
     assert ada.taken() == 0
     assert ada.put([2 * MIB] * 2).returncode == 0
 
 
 def test_files_that_are_replaced_make_room_in_a_volumes_quota(lab, ada):
-    lab.ctl("volume", "quota", ada.name, "5M")
+    lab.ctl("volume", "quota", f"{ada.name}/{ada.name}", "5M")
     assert [ada.put([2 * MIB] * 2).returncode for _ in range(2)] == [0, 0]
 
 
