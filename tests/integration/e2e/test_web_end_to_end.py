@@ -293,8 +293,13 @@ def test_forward_gives_a_port_an_address_while_it_is_wanted(urls):
     with urllib.request.urlopen(url, timeout=60, context=tunnel.ssl_context()) as answer:
         assert answer.read() == b"from inside"
     assert list(values) == []
-    with pytest.raises(OSError, match="refused"):
-        urllib.request.urlopen(url, timeout=10)
+
+    def is_closed():
+        with socket.socket() as probe:
+            return probe.connect_ex((tunnel.host, tunnel.port)) == errno.ECONNREFUSED
+
+    # The host closes the port when it notices that the container has hung up.
+    wait_for("the tunnel's port is closed", is_closed)
 
 
 def test_a_session_stays_with_its_container_while_that_has_room_and_lives(daemon):
