@@ -37,7 +37,7 @@ class StepOrder(msgspec.Struct, frozen=True, kw_only=True):
     empties_caches_for: str = ""
     """The id of the build, if its cache mounts begin empty."""
     passwords: tuple[str, ...] = ()
-    """Those in the addresses of its command and its variables."""
+    """The passwords in the addresses of the step's command and variables."""
 
 
 class BaseOrder(msgspec.Struct, frozen=True, kw_only=True):

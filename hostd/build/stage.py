@@ -187,7 +187,7 @@ class Stage:
 
     @property
     def steps(self) -> Sequence[PlannedStep]:
-        """Its own steps."""
+        """The steps of this stage, without those of the stages that it starts from."""
         return self._steps
 
     @property

@@ -64,7 +64,7 @@ class SharingInfo(Reply, frozen=True, kw_only=True):
     owner: str
     """A thing without an owner belongs to everybody."""
     environment: str = "main"
-    """Of a volume, dict, queue or secret, whose name only counts there."""
+    """The environment in which a volume, dict, queue or secret has its name."""
     access: Access
     """What the person who asks may do with it."""
     shared_with: list[Grant]

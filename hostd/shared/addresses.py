@@ -19,7 +19,7 @@ _PLACEHOLDER = re.compile(rb"\$\w+|\$?\{[^{}]*\}+|\$\(.*\)|%\(?\w*\)?s|\*+|\(hid
 _TOKEN = re.compile(rb"[\w.%=+~-]{16,}|(?=.*\d)[\w.%=+~-]{8,}")
 _NO_PASSWORD = (None, b"", b"x-oauth-basic")
 _TAKE_TOKENS = (b"http", b"https", b"git")
-"""With other schemes, such as ssh, a name without a password is an account."""
+"""The schemes in which a name without a password may be a token. With ssh it is an account."""
 
 
 class Login(NamedTuple):

@@ -306,7 +306,7 @@ class _Made(msgspec.Struct):
 
     @property
     def names(self) -> list[str]:
-        """Its id and its name."""
+        """The id and the name of what the request has made."""
         return self.app.names if isinstance(self.app, _Made) else [self.id, self.name or ""]
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import click
@@ -12,6 +13,7 @@ from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
+from hostd.errors import NotFoundError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import Grant
 
@@ -31,6 +33,27 @@ def grants_text(grants: Sequence[Grant]) -> str:
         for each in grants
     ]
     return ", ".join(parties) or "nobody"
+
+
+def _found_first(
+    settings: Settings, names: Sequence[str], find: Callable[[str], str]
+) -> list[tuple[str, str]]:
+    """Return each name with its id, in an order in which a wrong name fails before any change.
+
+    Otherwise ``share data bob``, without ``--with``, would open ``data`` to the whole lab.
+    """
+    if len(names) == 1:
+        return [(names[0], find(names[0]))]
+    found = []
+    for name in names:
+        try:
+            ref = find(name)
+            is_own = settings.api.call(routes.show_sharing(ref))["access"] == "own"
+        except NotFoundError as error:
+            hint = f"nothing was changed; to name a person or a group, write --with {name}"
+            raise NotFoundError(error.text, hint=hint) from None
+        found.append((is_own, name, ref))
+    return [(name, ref) for _, name, ref in sorted(found, key=lambda each: each[0])]
 
 
 def sharing_commands(
@@ -58,9 +81,8 @@ def sharing_commands(
     ) -> None:
         if owner := more.pop("owner", None):
             body["owner"] = owner
-        for name in names:
-            request = routes.change_sharing(find(settings, name, **more), body=body)
-            record = settings.api.call(request, retry=True)
+        for name, ref in _found_first(settings, names, partial(find, settings, **more)):
+            record = settings.api.call(routes.change_sharing(ref, body=body), retry=True)
             shared = grants_text(record["shared_with"]) if record["owner"] else "everybody"
             lines = [(kind, name), ("owner", record["owner"] or "-"), ("shared with", shared)]
             print_record(settings, record, lines)

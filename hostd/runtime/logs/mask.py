@@ -21,7 +21,7 @@ _HEAD_BYTES = 4
 """A line that ends with so many bytes of a value waits for its next write."""
 _WORD_BYTES = 8
 _INDEXED_MIN = 16
-"""With more long texts than this, one pass with an index is faster than a search for each."""
+"""The number of long texts above which one pass with an index beats a search for each."""
 _OPEN_LOGIN = re.compile(rb"://(?:[^\s/:]*:(?!\d{0,5}\Z)[^\s/@]*|[\w-]{12,}|[^\s/]*@)\Z")
 _HIDDEN = HIDDEN.encode()
 

@@ -337,3 +337,22 @@ def test_owner_and_name_mount_a_colleagues_volume_beside_my_namesake(lab, name):
         ("shell", *mounts, "-c", line),
     ):
         assert lab.bob.run("-q", *command).stdout.split()[-2:] == ["of-ada", "of-bob"]
+
+
+@pytest.mark.parametrize("kind", ["volume", "image"])
+def test_a_forgotten_with_shares_nothing(lab, name, tmp_path, kind):
+    (tmp_path / "file").write_text(name)
+    making = ("create", name) if kind == "volume" else ("import", str(tmp_path), "--name", name)
+    lab.ada.run(kind, *making)
+    made = lab.ada.json(kind, "show", name)["id"]
+    refused = lab.ada.run(kind, "share", name, "bob", status=NotFoundError.exit_status)
+    assert "--with bob" in refused.stderr
+    assert API(lab.ada.client).call(routes.show_sharing(made))["shared_with"] == []
+
+
+def test_a_colleagues_thing_among_the_names_is_refused_before_mine_is_shared(lab, name):
+    mine = lab.ada.json("volume", "create", name)["id"]
+    lab.bob.run("volume", "create", f"{name}-of-bob")
+    lab.bob.run("volume", "share", f"{name}-of-bob", "--with", "ada")
+    lab.ada.run("volume", "share", name, f"{name}-of-bob", status=DENIED)
+    assert API(lab.ada.client).call(routes.show_sharing(mine))["shared_with"] == []
