@@ -17,7 +17,7 @@ from hostd.api.problems import Handler
 from hostd.api.route import endpoint_of
 from hostd.errors import Error
 from hostd.runtime.attachments import Attachments
-from hostd.runtime.volumes.followed_volume import FollowedVolume
+from hostd.runtime.volumes.attached_volume import AttachedVolume
 
 REFRESH_TIMEOUT_S: Final = 4.0
 """An answer waits so long for the volumes. They go on following after that."""
@@ -50,7 +50,7 @@ async def refresh_before_answer(
                     await volume.refresh(is_awaited=True)
 
 
-def _volumes_of(attachments: Attachments, request: web.Request) -> list[FollowedVolume]:
+def _volumes_of(attachments: Attachments, request: web.Request) -> list[AttachedVolume]:
     """Return the volumes of the asking workspace; for a route of one volume, only that one."""
     if not (workspace := workspace_of(request)) or is_from_host(request):
         return []

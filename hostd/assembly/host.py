@@ -45,7 +45,7 @@ from hostd.runtime.load import Loads
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.site_network import proxy_environment
 from hostd.runtime.saving.pending import PendingSaves
-from hostd.runtime.volumes.attached_volume import VolumeParts
+from hostd.runtime.volumes.committing_volume import VolumeParts
 from hostd.runtime.volumes.live.keeper import LiveKeeper
 from hostd.runtime.volumes.live.mounts import LiveMounts
 from hostd.runtime.volumes.live.nfs_support import why_no_nfs

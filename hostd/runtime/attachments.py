@@ -38,10 +38,10 @@ from hostd.model.workspaces import JOBS_MOUNT, has_workspace_files
 from hostd.runtime.accounts import Account
 from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount, ContainerSpec
-from hostd.runtime.volumes.attached_volume import AttachedVolume, VolumeParts
+from hostd.runtime.volumes.attached_volume import AttachedVolume
+from hostd.runtime.volumes.committing_volume import VolumeParts
 from hostd.runtime.volumes.directory_mounts import bind_directory, unbind_directory
 from hostd.runtime.volumes.directory_threads import DirectoryThreads
-from hostd.runtime.volumes.followed_volume import FollowedVolume
 from hostd.runtime.volumes.host_directories import DirectoryUser, allowed_directories, identity_for
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.notices import VolumeUser
@@ -176,7 +176,7 @@ class Attachments:
         buckets: BucketMounter | None = None,
         tokens: TokenFiles | None = None,
         ask_leader: Callable[[str], Awaitable[dict[str, str]]] | None = None,
-        jobs_directory: Callable[..., AttachedVolume] = FollowedVolume,
+        jobs_directory: Callable[..., AttachedVolume] = AttachedVolume,
     ) -> None:
         """``ask_leader`` opens secrets for a guest, which has no key to them."""
         self._ask_leader = ask_leader
@@ -228,10 +228,10 @@ class Attachments:
         if (held := self._held.get(author.container_id)) is not None:
             held.user.author, held.user.notify = author, notify
 
-    def followed(self, container_id: str) -> list[FollowedVolume]:
+    def followed(self, container_id: str) -> list[AttachedVolume]:
         """Return the volumes of a workspace that runs on this host."""
         volumes = self._held.get(container_id, _Held()).volumes
-        return [each for each in volumes if isinstance(each, FollowedVolume)]
+        return [each for each in volumes if each.follows]
 
     async def needed(self) -> Needed:
         """Return the versions that containers see (``fs.garbage.GarbageRoots``)."""
@@ -591,9 +591,11 @@ class Attachments:
     ) -> AttachedVolume:
         assert self._parts is not None
         name = f"{container_id}-v{len(held.volumes)}"
-        kind = FollowedVolume if has_workspace_files(container_id) else AttachedVolume
-        held.user.shows_conflicts = kind.follows
-        make = self._jobs_directory if kind.follows and mount == JOBS_MOUNT else kind
+        follows = held.user.shows_conflicts = has_workspace_files(container_id)
+        if follows and mount == JOBS_MOUNT:
+            make = self._jobs_directory
+        else:
+            make = partial(AttachedVolume, follows=follows)
         volume = make(
             held.user, name, mount, self._parts, is_shifted=is_shifted, owner=held.access.owner
         )

@@ -51,8 +51,8 @@ from hostd.runtime.oci.bundle import INIT_TARGET, LOGIN_SCRIPT, mount_targets
 from hostd.runtime.patience import boot_id
 from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import LIB_TARGET
+from hostd.runtime.volumes.attached_volume import AttachedVolume
 from hostd.runtime.volumes.directory_mounts import unbind_directory
-from hostd.runtime.volumes.followed_volume import FollowedVolume
 from hostd.shared.units import MIB, spell_duration
 from hostd.store import Store
 from hostd.store.files import workspace_options
@@ -185,7 +185,7 @@ class Workspace(InteractiveAttempt, Workload):
         mounts = [replace(e, source=sources.get(e.target, e.source)) for e in container.spec.mounts]
         return replace(container.spec, mounts=mounts)
 
-    def _volumes(self) -> list[FollowedVolume]:
+    def _volumes(self) -> list[AttachedVolume]:
         attachments = self._parts.allocations.attachments
         return [] if attachments is None else attachments.followed(self.id)
 

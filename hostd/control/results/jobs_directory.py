@@ -25,8 +25,8 @@ from hostd.ids import ImageId
 from hostd.model import ImageConfig, VolumeMount
 from hostd.model.workspaces import JOBS_VOLUME
 from hostd.runtime.spec import BindMount
-from hostd.runtime.volumes.attached_volume import VolumeParts
-from hostd.runtime.volumes.followed_volume import FollowedVolume
+from hostd.runtime.volumes.attached_volume import AttachedVolume
+from hostd.runtime.volumes.committing_volume import VolumeParts
 from hostd.runtime.volumes.live_mount import change_inside
 from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.volumes import VolumeWriter
@@ -201,7 +201,7 @@ def _note(text: str) -> Node:
     return small_file(text.encode()[:1_000] + b"\n")
 
 
-class JobsDirectory(FollowedVolume):
+class JobsDirectory(AttachedVolume):
     """The directory in one workspace. It has no overlay, and starts empty to delay no start."""
 
     _directory: ChangingDirectory | None = None
@@ -219,7 +219,7 @@ class JobsDirectory(FollowedVolume):
     ) -> None:
         self._index = JobsIndex(files, parts, user)
         parts = dataclasses.replace(parts, writer=self._index)
-        super().__init__(user, name, mount, parts, is_shifted=is_shifted, owner=owner)
+        super().__init__(user, name, mount, parts, is_shifted=is_shifted, owner=owner, follows=True)
         self._is_new = False
         self._lost_connections = 0
 

@@ -1,489 +1,92 @@
-"""A volume in a container: commits while it runs, reload, the last commit at its end.
+"""A volume in a workspace, which shows what others commit without being asked.
 
-    <run>/rootfs/<container>-v<n>-<serial>   overlay: a writable layer over the newest version
-    bound to ``path`` in the container
-
-A commit reads the writable layer and merges what is new in it into the newest version. The
-container keeps its view, unless others committed meanwhile: then a new overlay takes the place of
-the old one as soon as no file in it is open (``reload``).
-
-What was committed of a writable layer is noted beside it. So the next daemon commits only what is
-new: it brings back no file that others have replaced since, and knows which ones were deleted.
+Their changes are put into the mounted overlay (``fs/following``). So all programs of the workspace
+keep one view, also those that have a file open or their working directory there, and so do the
+commands that borrow GPUs. Only for very large changes is the overlay replaced, if nobody uses it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from dataclasses import dataclass
-from functools import partial
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from hostd.clock import Clock, scaled
-from hostd.errors import (
-    BlobError,
-    ConflictError,
-    ContainerStartError,
-    Error,
-    InvalidError,
-    NotFoundError,
-    QuotaExceededError,
-)
-from hostd.fs.ownership import Owner
-from hostd.fs.saving.layer_record import LayerRecord
-from hostd.fs.saving.merging import Merge, files_in, shrunk_files
+from hostd.errors import ConflictError, Error, InvalidError
+from hostd.fs import Node, RootFS
 from hostd.ids import ImageId
 from hostd.log import get_logger
-from hostd.model import VolumeMount
-from hostd.model.conflicts import VolumeAuthor
-from hostd.model.saves import SaveSubject
-from hostd.runtime.finishing import finish_in_thread
-from hostd.runtime.oci import rootfs as roots
-from hostd.runtime.saving.pending import NO_LEADER, PendingSaves, problem_of
-from hostd.runtime.saving.source import record_layer
-from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin, version_below
-from hostd.runtime.spec import BindMount
-from hostd.runtime.volumes.committed import Committed
-from hostd.runtime.volumes.live_mount import LiveMount, change_inside
-from hostd.runtime.volumes.notices import VolumeNotices, VolumeUser
-from hostd.runtime.volumes.volume_overlay import Reading, VolumeOverlay
-from hostd.runtime.volumes.volumes import VolumeWriter
-
-if TYPE_CHECKING:
-    from hostd.fs import FileSystem, ImageStore, Node, RootFS
+from hostd.model.conflicts import path_text
+from hostd.runtime.volumes.committing_volume import CommittingVolume
+from hostd.runtime.volumes.follower import Follower
+from hostd.runtime.volumes.live_mount import change_inside
+from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 
 log = get_logger(__name__)
 
-
-COMMIT_EVERY_S: Final = scaled(5.0)
-READ_SHARE: Final = 20
-"""Reading the writable layer takes at most one part in so many of the time."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeParts:
-    """What volumes in containers need of the daemon."""
-
-    fs: FileSystem
-    images: ImageStore
-    writer: VolumeWriter
-    clock: Clock
-    pending: PendingSaves
+FOLLOW_EVERY_S: Final = 0.5
+PAUSE_S_MAX: Final = 2.0
+"""After a slow round the pause is as long as that round, up to this."""
+REMOUNT_EVERY_S: Final = 10.0
+"""An overlay that could not be replaced is left in peace for so long."""
+Standstill = Callable[[], AbstractAsyncContextManager[object]]
+"""Pauses all programs of the container. Raises ConflictError if another container shares it."""
 
 
-class AttachedVolume:
-    """One volume in one container; on the daemon's loop."""
+class AttachedVolume(CommittingVolume):
+    """One volume in one workspace; on the daemon's loop."""
 
-    follows = False
+    _pid = 0
+    _remount_at_s = 0.0
+    _standstill: Standstill | None = None
 
-    def __init__(
-        self,
-        user: VolumeUser,
-        name: str,
-        mount: VolumeMount,
-        parts: VolumeParts,
-        *,
-        is_shifted: bool = False,
-        owner: Owner | None = None,
-    ) -> None:
-        self.mount = mount
-        self._user = user
-        self._notices = VolumeNotices(user, mount.volume_id)
-        self._uncommitted: list[Node] = []
-        """The changes of the last commit, if it has failed."""
-        self._may_repeat = False
-        """The last commit may have been made although it is not noted."""
-        self._is_in_doubt = False
-        """A commit has got no answer, and none has succeeded since."""
-        self._is_closing = False
-        self._reading_due_at = 0.0
-        self._name = name
-        self._parts = parts
-        self._is_shifted = is_shifted
-        self._owner = owner
-        self._lock = asyncio.Lock()
-        """Held by commits and reloads: one at a time."""
-        self._overlays: list[VolumeOverlay] = []
-        """One. When a reload broke off there are more, and the container may have any of them."""
-        self._roots_made = 0
-        self._live: LiveMount | None = None
-        self._is_propagated = False
-        self.first_version: tuple[int, ImageId] | None = None
-        """The number and image with which the container began; None after an adoption."""
-        self.due_at = time.monotonic() + COMMIT_EVERY_S
-        self._committed_at_s = time.monotonic()
-        """All that the container has written before this time is committed."""
-        self._awaited_commit: asyncio.Task[str] | None = None
-
-    @property
-    def author(self) -> VolumeAuthor:
-        """Return whose the container is."""
-        return self._user.author
-
-    @property
-    def is_exiting(self) -> bool:
-        """See ``VolumeUser``."""
-        return self._user.is_exiting
-
-    async def open(self) -> BindMount:
-        """Mount the newest version; what the container gets bound."""
-        self._overlays = [overlay := await self._mounted()]
-        await self._record(overlay)
-        self.first_version = overlay.committed.seen, overlay.image
-        source = await asyncio.to_thread(self._source, overlay)
-        self._parts.fs.stat_ahead(overlay.root, source, volume=self.mount.volume_id)
-        return BindMount(source=source, target=self.mount.path, read_only=self.mount.read_only)
-
-    async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
-        """Mount it there too; if that is propagated, the container needs no bind. OSError."""
-        (overlay,) = self._overlays
-        self.shown_at(place, is_propagated=is_propagated)
-        source = await asyncio.to_thread(self._source, overlay)
-        await asyncio.to_thread(
-            place.mount, overlay.root.path, source, read_only=self.mount.read_only
-        )
-
-    def shown_at(self, place: LiveMount, *, is_propagated: bool) -> None:
-        """It is mounted there too, and reloads must see to that."""
-        self._live, self._is_propagated = place, is_propagated
-
-    async def adopt(self, roots: Sequence[str]) -> bool:
-        """Go on with what an earlier daemon mounted, among these roots; False: it is lost."""
-        prefix = f"{self._name}-"
-        for serial in sorted(int(n.removeprefix(prefix)) for n in roots if n.startswith(prefix)):
-            self._roots_made = serial
-            if (root := self._parts.fs.adopt_rootfs(f"{prefix}{serial}")) is not None:
-                self._owner = root.owner
-                committed = await asyncio.to_thread(Committed.read, root.upper)
-                image = await asyncio.to_thread(version_below, root)
-                self._overlays.append(await self._overlay(root, image, committed))
-                with suppress(Error, OSError):  # The daemon may have died before it was recorded.
-                    await self._record(self._overlays[-1])
-        self._may_repeat = True
-        self._committed_at_s = 0.0
-        return bool(self._overlays)
-
-    @property
-    def _seen(self) -> int:
-        """The version that the container sees; -1: none exactly."""
-        return self._overlays[0].committed.seen if len(self._overlays) == 1 else -1
-
-    async def _newest(self) -> tuple[int, ImageId]:
-        container_id = self._user.author.container_id
-        return await self._parts.writer.newest_for(container_id, self.mount.volume_id)
-
-    async def _mounted(self) -> VolumeOverlay:
-        version, image = await self._newest()
-        self._roots_made += 1
-        name = f"{self._name}-{self._roots_made}"
-        plain = await self._parts.fs.plain_image(image)
-        root = await self._parts.fs.mount_rootfs(
-            name,
-            [plain],
-            follows=self.follows,
-            is_shifted=self._is_shifted,
-            owner=self._owner,
-            is_durable=self.follows or not self.mount.read_only,
-            joins_links=not self.follows,
-        )
-        return await self._overlay(root, image, Committed(root.upper, version))
-
-    async def _overlay(self, root: RootFS, image: ImageId, committed: Committed) -> VolumeOverlay:
-        overlay = VolumeOverlay(self._parts.images, root, image, committed)
-        await self._on_mounted(overlay)
-        return overlay
-
-    def _origin(self, overlay: VolumeOverlay) -> VolumeOrigin:
-        author = self._user.author
-        subject = SaveSubject(
-            key=overlay.root.name,
-            kind="volume",
-            id=self.mount.volume_id,
-            container_id=author.container_id,
-            owner=author.owner,
-            title=author.title or author.container_id,
-        )
-        return VolumeOrigin(
-            subject=subject,
-            images=(overlay.image,),
-            account=self._owner,
-            trusts_times=not self.follows,
-        )
-
-    async def _record(self, overlay: VolumeOverlay) -> None:
-        if not self.mount.read_only:
-            await record_layer(overlay.root, self._origin(overlay))
-
-    async def _on_mounted(self, overlay: VolumeOverlay) -> None:
-        """Let a subclass prepare a new or adopted overlay."""
-
-    def _on_committed(self, overlay: VolumeOverlay, own: Node) -> None:
-        """Let a subclass know the changes that were committed."""
-
-    async def _on_unused(self, overlay: VolumeOverlay) -> None:
-        """Let a subclass release an overlay, before its last commit."""
+    @cached_property
+    def _followers(self) -> dict[VolumeOverlay, Follower]:
+        return {}
 
     @property
     def images(self) -> list[ImageId]:
         """The versions whose files the container may read."""
-        return [overlay.image for overlay in self._overlays]
+        return [*super().images, *(each.image for each in self._followers.values())]
 
-    @property
-    def overlays(self) -> Sequence[VolumeOverlay]:
-        """Return the overlays that are mounted for this volume."""
-        return self._overlays
+    def source_for(self, pid: int) -> Path:
+        """Return the host's directory that a process has mounted, for a second container."""
+        roots = [each.root.path for each in self._overlays]
+        if len(roots) > 1:  # A daemon was killed while it replaced the overlay.
+            with contextlib.suppress(OSError):
+                device = os.stat(f"/proc/{pid}/root{self.mount.path}").st_dev
+                roots.sort(key=lambda each: each.stat().st_dev == device)
+        return self._directory_in(roots[-1])
 
-    def _source(self, overlay: VolumeOverlay) -> Path:
-        """Prepare the directory of the volume that the container gets; blocking."""
-        overlay.committed.note()
-        root = overlay.root
-        if not self.mount.sub_path:
-            return root.path
-        with roots.opened(root.path) as root_fd:
-            path = "/" + self.mount.sub_path
-            roots.make_directory(root_fd, path, owner=root.owner_id)
-        # Nobody else writes here before the container starts.
-        return self._directory_in(root.path)
+    async def follow(self, pid: int, standstill: Standstill) -> None:
+        """Show each new version to the container of a process, until cancelled."""
+        self._pid, self._standstill = pid, standstill
+        while True:
+            started_s = time.monotonic()
+            await self.refresh()
+            await asyncio.sleep(max(FOLLOW_EVERY_S, min(time.monotonic() - started_s, PAUSE_S_MAX)))
 
-    def _directory_in(self, top: Path) -> Path:
-        found = Path(os.path.realpath(top / self.mount.sub_path))
-        if not found.is_relative_to(top) or not found.is_dir():
-            raise ContainerStartError(f"{self.mount.sub_path} is no directory of the volume")
-        return found
-
-    # --- commits -------------------------------------------------------------------------------
-
-    async def _alone[T](self, work: Callable[[], Awaitable[T]]) -> T:
-        """Do work under the lock, and to its end even if the caller leaves: its threads go on."""
-        await self._lock.acquire()
-        task = asyncio.ensure_future(work())  # noqa: TID251 - its caller gets the result
-        task.add_done_callback(lambda _: self._lock.release())
-        return await asyncio.shield(task)
-
-    async def commit(self) -> int:
-        """Make what the container wrote durable and visible to others; the newest version.
-
-        Raises:
-            NotFoundError: the volume was deleted.
-            StorageFullError, QuotaExceededError: no space is left.
-        """
-        return await self._alone(self._commit)
-
-    def commit_since(self, written_at_s: float) -> None:
-        """Begin a draft for which another container waits, unless a later commit has been made."""
-        if self._committed_at_s < written_at_s:
-            commit = self.commit_draft(written_at_s=written_at_s)
-            self._awaited_commit = asyncio.create_task(commit)  # noqa: TID251 - it raises nothing
-
-    @property
-    def awaited_commit(self) -> asyncio.Task[str] | None:
-        """Return the task of ``commit_since`` while it runs."""
-        task = self._awaited_commit
-        return None if task is None or task.done() else task
-
-    async def _awaited_draft(self, written_at_s: float) -> None:
-        if self._committed_at_s < written_at_s and not self._is_closing:
-            await self._commit(is_draft=True, is_awaited=True)
-
-    async def commit_draft(self, *, written_at_s: float | None = None, is_due: bool = False) -> str:
-        """Commit in the background. If that fails, tell the container's owner and return why.
+    async def refresh(self, *, is_awaited: bool = False) -> None:
+        """Show the newest version, and tell the owner what stands in the way.
 
         Args:
-            written_at_s: somebody waits for what was written before this time.
-            is_due: commit although the pause after the last reading has not ended.
+            is_awaited: first learn of all commits that any host has acknowledged.
         """
         try:
-            if written_at_s is None:
-                await self._alone(partial(self._draft, is_due=is_due))
-            else:
-                await self._alone(partial(self._awaited_draft, written_at_s))
-        except (Error, OSError) as error:  # the next one, or the last, tries again
-            log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
-            if self._overlays and not isinstance(error, QuotaExceededError):
-                self._parts.pending.note_failed(self._origin(self._overlays[0]).subject, error)
-            if isinstance(error, NO_LEADER):
-                self._is_in_doubt = True
-            else:
-                self._notices.failed(error, await self._uncommitted_paths())
-            return problem_of(error)
-        return ""
-
-    async def _draft(self, *, is_due: bool) -> None:
-        """Check the quota by the files' sizes alone, which is quick, and commit if that is due."""
-        writer, started = self._parts.writer, time.monotonic()
-        try:
-            for overlay in self._overlays if await writer.has_quota(self.mount.volume_id) else ():
-                reading = await self._read(overlay, is_dry=True)
-                if reading is not None and reading.own is not None:
-                    self._uncommitted = [reading.own]
-                    await self._look_up_volume()
-                    await writer.check_quota(
-                        self.mount.volume_id, Merge(reading.own, reading.seen.root)
-                    )
-        finally:
-            self.due_at = _after_pause(started)
-        if is_due or time.monotonic() >= self._reading_due_at:
-            await self._commit(is_draft=True)
-
-    async def _commit(self, *, is_draft: bool = False, is_awaited: bool = False) -> int:
-        version, self._uncommitted = self._seen, []
-        began_s, is_background = time.monotonic(), is_draft and not is_awaited
-        if not self.mount.read_only:
-            for overlay in self._overlays:
-                version = await self._commit_overlay(
-                    overlay, is_draft=is_draft, is_background=is_background
-                )
-        if not is_background:  # Such a commit may leave a file for the next one.
-            self._committed_at_s = began_s
-        return version
-
-    async def _commit_overlay(
-        self, overlay: VolumeOverlay, *, is_draft: bool, is_background: bool = False
-    ) -> int:
-        writer, started = self._parts.writer, time.monotonic()
-        try:
-            reading = await self._read(
-                overlay, is_background=is_background, allows_partial=is_draft or self._is_closing
-            )
-        except Error, OSError:
-            with suppress(Error):  # Without a leader, the notice gives the volume's id.
-                await self._look_up_volume()
-            raise
-        finally:
-            self.due_at = time.monotonic() + COMMIT_EVERY_S
-            self._reading_due_at = _after_pause(started) - COMMIT_EVERY_S / 2
-        version = seen = overlay.committed.seen
-        has_changes = reading is not None and reading.own is not None
-        # Each of these may lead to a notice, which needs the volume's name.
-        if has_changes or overlay.reader.changing or not overlay.reader.is_complete:
-            await self._look_up_volume()
-        if reading is not None and reading.own is not None:
-            merge = Merge(reading.own, reading.seen.root, trusts_times=not self.follows)
-            if (stop := self._user.stop_record) is not None and not await asyncio.shield(stop):
-                # Whatever the container has not seen may be newer than the order.
-                merge.is_late, merge.at_stop = True, reading.seen
-            self._uncommitted = [reading.own]
-            # The container may have been killed while it rewrote a checkpoint.
-            may_be_torn = self._is_closing and bool(
-                await asyncio.to_thread(shrunk_files, reading.seen, reading.own)
-            )
-            may_repeat, self._may_repeat = self._may_repeat, True
-            done = await writer.change(
-                self.mount.volume_id,
-                merge,
-                author=self._user.author,
-                is_draft=is_draft,
-                may_repeat=may_repeat,
-                keeps_previous=may_be_torn,
-            )
-            self._uncommitted, self._may_repeat = [], False
-            self._is_in_doubt = False
-            version, seen = done.version, done.version if done.base == seen else -1
-            if merge.is_late:
-                seen = -1
-            self._on_committed(overlay, reading.own)
-            if not may_repeat:  # Only the state can tell whose they are.
-                self._notices.merged(merge)
-        # The last reading has not synced the layer. After a power cut, a note of this commit would
-        # make torn files look like newer changes.
-        if not (overlay.reader.is_last and overlay.reader.is_complete):
-            await asyncio.to_thread(overlay.confirm, reading, seen)
-        overlay.reader.check_complete()
-        self._parts.pending.note_saved(overlay.root.name)
-        self._notices.committed(overlay.reader.changing, is_draft=is_draft)
-        return version
-
-    async def _read(self, overlay: VolumeOverlay, **options: bool) -> Reading | None:
-        """Call ``overlay.read``, also if this host has lost the version below the overlay.
-
-        The repair of copies brings back only the versions that the volume still lists.
-        """
-        try:
-            return await asyncio.to_thread(overlay.read, **options)
-        except NotFoundError, BlobError:
-            base = await self._parts.writer.fetch_base(overlay.image)
-            if base != overlay.image:
-                if self.follows and not self._is_closing:
-                    raise  # Others' changes can be delivered only into a known tree.
-                overlay.image = base
-                await self._look_up_volume()
-                self._notices.base_lost()
-        return await asyncio.to_thread(overlay.read, **options)
-
-    async def _look_up_volume(self) -> None:
-        """Let notices know the volume's present name, and whether it is private."""
-        found = await self._parts.writer.find(self.mount.volume_id)
-        self._notices.volume = found or self._notices.volume
-
-    async def _uncommitted_paths(self) -> list[bytes]:
-        layers = self._uncommitted
-        return await asyncio.to_thread(lambda: [p for each in layers for p, _ in files_in(each)])
-
-    async def close(self) -> list[str]:
-        """Make the last commit after the container's end. If it fails, the host keeps trying.
-
-        Returns:
-            A sentence for each layer that a quota has refused.
-        """
-        self._is_closing = True
-        refusals: list[str] = []
-        async with self._lock:
-            for overlay in self._overlays:
-                await self._on_unused(overlay)
-                overlay.reader.finish()
-            while self._overlays:
-                overlay = self._overlays[0]
-                is_saved = self.mount.read_only or await self._finish(overlay, refusals)
-                del self._overlays[0]
-                if is_saved:
-                    await self._discard(overlay)
-        return refusals
-
-    async def _finish(self, overlay: VolumeOverlay, refusals: list[str]) -> bool:
-        """Return whether a layer is dealt with. Otherwise ``PendingSaves`` has taken it over."""
-        parts = self._parts
-        source = VolumeLayer(
-            parts.fs, parts.images, parts.writer, overlay.root, self._origin(overlay)
-        )
-        source.overlay = overlay
-        if self._is_in_doubt:  # Its own earlier commit must not count as another writer's.
-            source.written_at_ns = parts.clock.wall_us() * 1000
-        state = await parts.pending.finish(source, partial(self._commit_at_last, overlay, refusals))
-        if state is not None:
-            self._notices.delayed(state)
-        return state is None
-
-    async def _commit_at_last(self, overlay: VolumeOverlay, refusals: list[str]) -> None:
-        self._uncommitted = []
-        try:
-            await self._commit_overlay(overlay, is_draft=False)
-        except QuotaExceededError as error:  # Waiting does not help.
-            (own,) = self._uncommitted
-            await self._parts.writer.keep_refused(self.mount.volume_id, own, self._user.author)
-            overlay.reader.check_complete()
-            refusals.append(self._notices.refused(error, await self._uncommitted_paths()))
-        except NotFoundError as error:
-            if not await self._is_deleted():
-                raise
-            self._notices.failed(error, await self._uncommitted_paths())
-
-    async def _discard(self, overlay: VolumeOverlay) -> None:
-        """Delete an overlay of which everything is committed."""
-        self._parts.pending.note_saved(overlay.root.name)
-        await finish_in_thread(LayerRecord(overlay.root.upper).remove)
-        await self._parts.fs.unmount_rootfs(overlay.root)
-
-    async def _is_deleted(self) -> bool:
-        with suppress(Error):
-            return not await self._parts.writer.exists(self.mount.volume_id)
-        return False
-
-    # --- reload --------------------------------------------------------------------------------
+            if is_awaited:
+                await self._parts.writer.wait_current()
+            self._notices.not_followed(await self._alone(lambda: self._catch_up(self._pid)))
+        except (Error, OSError) as error:
+            if isinstance(error, Error) and error.fields.get("is_overtaken"):
+                return  # The workspace is stopping.
+            why = error.text if isinstance(error, Error) else error.strerror
+            self._notices.tell(f"the changes of others are not shown here yet: {why}")
 
     async def reload(self, pid: int) -> int:
         """Show the container what others committed; its own changes are committed first.
@@ -495,7 +98,7 @@ class AttachedVolume:
             ConflictError: a file of the volume is open in the container.
         """
         try:
-            return await self._alone(partial(self._reload, pid))
+            return await self._alone(partial(self._reload if self.follows else self._remount, pid))
         except ConflictError as error:
             if not error.fields.get("is_overtaken"):
                 raise
@@ -503,7 +106,7 @@ class AttachedVolume:
             self._notices.tell(error.text)
             return self._seen
 
-    async def _reload(self, pid: int) -> int:
+    async def _remount(self, pid: int) -> int:
         await self._commit()
         version, _ = await self._parts.writer.newest(self.mount.volume_id)
         if version != self._seen:
@@ -541,10 +144,101 @@ class AttachedVolume:
         except OSError as error:
             raise _not_reloaded(pid, self.mount.path, error) from error
 
+    async def _reload(self, pid: int) -> int:
+        await self._commit()
+        await self._parts.writer.wait_current()
+        version, _ = await self._parts.writer.newest(self.mount.volume_id)
+        for path, why in (await self._catch_up(pid)).items():
+            raise ConflictError(
+                f"volume at {self.mount.path} is reloaded except for {path_text(path[1:])}: {why}"
+            )
+        return version
 
-def _after_pause(started: float) -> float:
-    """Return when work that has just ended may be done again."""
-    return time.monotonic() + max(COMMIT_EVERY_S, READ_SHARE * (time.monotonic() - started))
+    async def _catch_up(self, pid: int) -> Mapping[bytes, str]:
+        """Bring the newest version into the container, and return what stands in the way."""
+        version, image = await self._newest()
+        obstacles: dict[bytes, str] = {}
+        for overlay in list(self._overlays):
+            follower = await self._follower_of(overlay)
+            if follower.delivery.has_expired_rounds:
+                await self._clear(follower, is_last=False)
+            if overlay.committed.seen == version:
+                follower.note_equal(image)
+                continue
+            await self._look_up_volume()
+            steps = await follower.plan(image)
+            if (steps is None or follower.is_remount_cheaper(steps)) and await self._remounted(pid):
+                return {}
+            if steps is None:
+                user = await asyncio.to_thread(open_below, pid, self.mount.path)
+                raise ConflictError(
+                    "they are so many that the volume must be mounted anew, which waits until"
+                    f" {path_text(user) or self.mount.path} is no longer in use"
+                )
+            outcome = await follower.apply(steps, image, lambda: not self._is_closing)
+            if not outcome.left:
+                overlay.committed.seen = version
+            obstacles |= outcome.obstacles
+        return obstacles
+
+    async def _remounted(self, pid: int) -> bool:
+        """Replace the overlay if no program can notice that, and return whether it was done."""
+        if (standstill := self._standstill) is None or time.monotonic() < self._remount_at_s:
+            return False
+        self._remount_at_s = time.monotonic() + REMOUNT_EVERY_S
+        if await asyncio.to_thread(open_below, pid, self.mount.path):
+            return False
+
+        @contextlib.asynccontextmanager
+        async def at_rest() -> AsyncIterator[None]:
+            async with standstill():
+                await self._check_committed()
+                yield
+
+        try:
+            await self._check_committed()
+            await self._swap(pid, at_rest())
+        except (ConflictError, InvalidError) as error:
+            log.debug("a volume keeps its overlay", volume=self.mount.volume_id, why=error.text)
+            return False
+        self._remount_at_s = 0.0
+        return True
+
+    async def _check_committed(self) -> None:
+        for overlay in () if self.mount.read_only else self._overlays:
+            reading = await self._read(overlay)
+            if overlay.reader.changing or (reading is not None and reading.own is not None):
+                raise ConflictError("it has changes that are not committed")
+
+    async def _follower_of(self, overlay: VolumeOverlay) -> Follower:
+        if overlay not in self._followers:
+            parts = self._parts
+            self._followers[overlay] = await asyncio.to_thread(
+                Follower, overlay, parts.images, parts.fs
+            )
+        return self._followers[overlay]
+
+    async def _clear(self, follower: Follower, *, is_last: bool) -> None:
+        for old, new in await asyncio.to_thread(follower.delivery.clear, is_last=is_last):
+            self._notices.rescued(old, new)
+
+    async def _on_mounted(self, overlay: VolumeOverlay) -> None:
+        if self.follows:
+            with contextlib.suppress(Error, OSError):  # ``follow`` tries again, and says why.
+                await self._follower_of(overlay)
+
+    def _on_committed(self, overlay: VolumeOverlay, own: Node) -> None:
+        if overlay in self._followers:
+            self._followers[overlay].note_commit(own)
+
+    async def _on_unused(self, overlay: VolumeOverlay) -> None:
+        if (follower := self._followers.pop(overlay, None)) is not None:
+            try:
+                await self._clear(follower, is_last=True)
+            except OSError as error:
+                self._notices.tell(f"the files that others have replaced are not checked: {error}")
+            finally:
+                follower.delivery.close()
 
 
 def _not_reloaded(pid: int, target: str, error: OSError) -> Error:
