@@ -1,8 +1,10 @@
 """Web endpoints through everything real: the port, the scheduler, containers without a web server."""
 
 import asyncio
+import errno
 import json
 import os
+import socket
 import time
 import urllib.error
 import urllib.request
