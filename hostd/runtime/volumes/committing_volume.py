@@ -262,14 +262,21 @@ class CommittingVolume:
         task.add_done_callback(lambda _: self._lock.release())
         return await asyncio.shield(task)
 
-    async def commit(self) -> int:
+    async def commit(self, *, is_automatic: bool = False) -> int:
         """Make what the container wrote durable and visible to others; the newest version.
 
+        Args:
+            is_automatic: hostd commits by itself, as at a function's return or a lock's handover.
+                The version is marked as a draft, so it does not count as one that a person made.
+
         Raises:
+            ConflictError: with the field ``is_collision``, if another writer has changed a file
+                first. All other files are committed, and this container's copy is kept as a
+                conflict. Later commits do not fail for that copy again.
             NotFoundError: the volume was deleted.
             StorageFullError, QuotaExceededError: no space is left.
         """
-        return await self._alone(self._commit)
+        return await self._alone(partial(self._commit, is_draft=is_automatic, is_awaited=True))
 
     def commit_since(self, written_at_s: float) -> None:
         """Begin a draft for which another container waits, unless a later commit has been made."""
