@@ -223,6 +223,7 @@ class Work:
             clock=clock,
             history=state.history,
             logs=state.logs,
+            newest_version=state.store.newest_version,
         )
         self.durable = DurableCalls(
             scheduler=self.dispatcher,

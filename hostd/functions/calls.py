@@ -8,6 +8,7 @@ comes later (a late result, the exit of its container) finds it answered and is 
       ^          |  \\
       |          v    -> DROPPED      the call ended before the input did
       +------ DELAYED                 a retry waits for its time
+      +------ COMMITTING              it has returned, and its answer waits for a commit
       +------ ABSENT                  it may still run on a host that is silent (``attempts``)
       +------ PAUSED                  out of the line until its caller takes results (``credit``)
 
@@ -49,6 +50,7 @@ class InputPhase(StrEnum):
 
     QUEUED = "queued"
     RUNNING = "running"
+    COMMITTING = "committing"
     DELAYED = "delayed"
     ABSENT = "absent"
     PAUSED = "paused"
@@ -100,6 +102,7 @@ class Input:
         "container",
         "failed_in",
         "failures",
+        "floors",
         "index",
         "is_tracked",
         "losses",
@@ -131,6 +134,8 @@ class Input:
         self.container: Container | None = None
         self.token = 0
         """Names the attempt that runs; 0: none."""
+        self.floors: dict[str, int] | None = None
+        """The newest version of each of its function's volumes when it arrived."""
         self.failures = 0
         self.failed_in = ""
         """The container in which it has failed last, which its retry avoids."""
@@ -224,6 +229,7 @@ class Call:
         "ended_us",
         "error",
         "failed",
+        "floors",
         "function_id",
         "function_name",
         "id",
@@ -268,6 +274,8 @@ class Call:
         """The id under which its caller began it."""
         self.yielded_before = 0
         """How many values of its generator were delivered under that id."""
+        self.floors: dict[str, int] | None = None
+        """The versions of volumes that all its inputs need, if they come from a list."""
         self.is_durable = False
         """It is in the store, and so will its results be."""
         self.is_awaited = False
@@ -328,11 +336,17 @@ class Call:
         """Whether ``done`` is still to come."""
         return self.state is CallState.QUEUED or self.state is CallState.RUNNING
 
-    def add(self, payload: bytes, now_us: int, number: int | None = None) -> Input:
+    def add(
+        self,
+        payload: bytes,
+        now_us: int,
+        number: int | None = None,
+        floors: dict[str, int] | None = None,
+    ) -> Input:
         """Take one more input."""
         assert self.is_open, self.id
         entry = Input(self, self.total, payload, now_us, number)
-        entry.is_tracked = self.is_tracked
+        entry.is_tracked, entry.floors = self.is_tracked, floors
         self.inputs[self.total] = entry
         self.outcomes.append(OPEN)
         self.total += 1

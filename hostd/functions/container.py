@@ -29,6 +29,8 @@ class Container:
         "cancel_timer",
         "cancelled_us",
         "children",
+        "commit_timer",
+        "committing",
         "deadline_timer",
         "handle",
         "has_succeeded",
@@ -54,7 +56,9 @@ class Container:
         "window",
     )
 
-    def __init__(self, container_id: ContainerId, pool: Pool, *, now_us: int, wall_us: int) -> None:
+    def __init__(  # noqa: PLR0915 - one line for each field
+        self, container_id: ContainerId, pool: Pool, *, now_us: int, wall_us: int
+    ) -> None:
         self.id = container_id
         self.pool = pool
         self.allocation = Allocation(id=container_id, begun_us=now_us)
@@ -65,6 +69,9 @@ class Container:
         self.in_flight: dict[int, Input] = {}
         """By token, in the order they were sent. The first runs, even if nobody waits for it; the
         others run beside it or wait behind it, as the function has it."""
+        self.committing: dict[int, tuple[Input, int]] = {}
+        """The inputs that have returned and left ``in_flight``, each with the time at which it
+        began. Their answers come when the container's files are committed."""
         self.unsent: list[RunnerInput] = []
         """The last of them, which it gets when their attempts are on record."""
         self.head_us = 0
@@ -99,6 +106,7 @@ class Container:
         self.start_timer: Timer | None = None
         self.deadline_timer: Timer | None = None
         self.cancel_timer: Timer | None = None
+        self.commit_timer: Timer | None = None
         self.cancelled_us = 0
         """When an input in it was cancelled last."""
 
@@ -154,6 +162,6 @@ class Container:
 
     def timers(self) -> Iterator[Timer]:
         """Those that are set."""
-        for timer in (self.start_timer, self.deadline_timer, self.cancel_timer):
+        for timer in (self.start_timer, self.deadline_timer, self.cancel_timer, self.commit_timer):
             if timer is not None:
                 yield timer

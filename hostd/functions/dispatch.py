@@ -37,7 +37,7 @@ from hostd.functions.line import Line
 from hostd.functions.models.balancer import Balancer
 from hostd.functions.models.users import Users
 from hostd.ids import ContainerId, HostId
-from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
+from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, VolumeMount
 from hostd.model.served_models import NAME_VARIABLE
 
 if TYPE_CHECKING:
@@ -116,6 +116,7 @@ class Pool:
         )
         self.timeout_us = round(spec.timeout_s * 1e6)
         self.is_exclusive = is_exclusive(spec)
+        self.volume_ids = [each.volume_id for each in spec.mounts if isinstance(each, VolumeMount)]
         self.manner = Manner.of(spec)
         self.is_shared = self.manner.is_shared
         self.may_send_ahead = self.manner.may_send_ahead

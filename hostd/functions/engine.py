@@ -92,7 +92,9 @@ class Engine:
         history: History | None,
         logs: LogWriter | None,
         allocator: Allocator,
+        newest_version: Callable[[str], int],
     ) -> None:
+        self._newest_version = newest_version
         self.clock = self._clock = clock
         self._launcher = launcher
         self._timers = timers
@@ -155,8 +157,10 @@ class Engine:
         if call.is_durable and not call.total:
             now_us = call.begun_us  # They have waited in the store.
         pool = call.pool
+        floors = (call.floors or self.floors_of(pool)) if pool.volume_ids else None
         entries = [
-            call.add(payload, now_us, number) for payload, number in zip_longest(payloads, numbers)
+            call.add(payload, now_us, number, floors)
+            for payload, number in zip_longest(payloads, numbers)
         ]
         self.answers.hold(call, sum(map(len, payloads)))
         if has_past := self.attempts.has_past:
@@ -181,6 +185,10 @@ class Engine:
         if refusal is not None:
             self.refuse_waiting(pool, refusal, entries)
         self.pump(pool)
+
+    def floors_of(self, pool: Pool) -> dict[str, int]:
+        """Return the versions of a function's volumes that an input must see if it arrives now."""
+        return {each: self._newest_version(each) for each in pool.volume_ids}
 
     def _await_generator(self, entry: Input) -> None:
         """Fail a resumed generator that runs nowhere, once all connected hosts could say so."""
@@ -339,7 +347,11 @@ class Engine:
             pool.stuck_timer = self._timers.call_later(STUCK_CHECK_S, partial(self._unstick, pool))
         call = entry.call
         call.container_id = call.container_id or container.id
-        sent = RunnerInput(token, entry.payload, call.id, entry.id, call.method, goes_on)
+        if pool.volume_ids and (entry.failures or entry.losses or entry.attempts):
+            entry.floors = self.floors_of(pool)  # A retry sees what the earlier attempt has left.
+        sent = RunnerInput(
+            token, entry.payload, call.id, entry.id, call.method, goes_on, entry.floors
+        )
         if (entry.is_tracked and self.attempts.begin(container, entry)) or container.unsent:
             container.unsent.append(sent)
             self.attempts.when_written(partial(self._send_recorded, container))
@@ -405,6 +417,8 @@ class Engine:
     ) -> None:
         """An input was answered, wholly or (``yield``) in part."""
         container = self.fleet.containers.get(container_id)
+        if container is not None and token in container.committing:
+            self._answer_committed(container, token, status, fields)
         if container is None or not container.accepts(token, status):
             return
         if timings.is_retiring and not container.is_closed:
@@ -458,6 +472,47 @@ class Engine:
         else:
             self._next(container, now_us)
         if entry is not None:
+            self._answer(entry, status, fields)
+
+    def input_ended(self, container_id: ContainerId, token: int, timings: InputTimings) -> None:
+        """Let a container begin its next input while the answer to this one waits for a commit.
+
+        That only pays for short inputs. So any input that needs more bookkeeping keeps its place.
+        """
+        container = self.fleet.containers.get(container_id)
+        if container is None or (entry := container.in_flight.get(token)) is None:
+            return
+        pool, now_us = container.pool, self._clock.monotonic_us()
+        if entry.token != token or token in self.attempts.open or entry.call.kind == "unary":
+            return
+        if pool.limits.single_use or container.children or not container.is_ready:
+            return
+        call_phases.note_attempt(entry, container, now_us, timings)
+        container.committing[token] = entry, container.begun_us.get(token, container.head_us)
+        pool.take_back(container, token, now_us)
+        entry.phase = InputPhase.COMMITTING
+        if container.commit_timer is None:
+            self._watch_commit(container, 0)
+        _note_answer(container, timings, now_us)
+        self._next(container, now_us)
+
+    def _watch_commit(self, container: Container, awaited: int) -> None:
+        """End a container if the answer with this token has waited for a whole timeout."""
+        container.commit_timer, timeout_us = None, container.pool.timeout_us
+        if awaited in container.committing:
+            self.fleet.stop(container, f"its files were not committed within {span(timeout_us)}")
+        elif container.committing:
+            look = partial(self._watch_commit, container, next(iter(container.committing)))
+            container.commit_timer = self._timers.call_later(timeout_us / 1e6, look)
+
+    def _answer_committed(
+        self, container: Container, token: int, status: OutputStatus, fields: Sequence[bytes]
+    ) -> None:
+        entry, begun_us = container.committing.pop(token)
+        if entry.phase is InputPhase.COMMITTING:
+            if status != "ok":
+                self._failures.answered(container, entry, status, fields)
+                self.attempts.end(container, token, entry, begun_us, outcome_of(status, fields))
             self._answer(entry, status, fields)
 
     def _stop_when_stored(self, container: Container) -> None:
@@ -609,6 +664,8 @@ class Engine:
         absent = self._end_attempts(container, error, summary)
         entries = self.fleet.exited(container, summary)
         entries = [(entry, ran) for entry, ran in entries if entry not in absent]
+        unanswered = (entry for entry, _ in container.committing.values())
+        entries[:0] = ((e, False) for e in unanswered if e.phase is InputPhase.COMMITTING)
         for entry, token in absent.items():
             self.attempts.hold(token, entry)
         self._remember(container)
@@ -650,6 +707,8 @@ class Engine:
                 container.allocation.reason or "hostd was stopped on its host",
             )
         absent, running = {}, dict(container.running())
+        for token in container.committing if isinstance(error, ConnectionError) else ():
+            self.attempts.fence(rank_ids(container), token)
         for token, entry in container.in_flight.items():
             if may_wait and not entry.yielded and self.attempts.lose(token):
                 if entry.token == token:

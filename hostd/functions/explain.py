@@ -165,6 +165,8 @@ def why_open(call: Call, host: HostView) -> str:
         return f"is paused until {taker} has taken more of its results; no timeout runs meanwhile"
     if running:
         return _why_running(call, running, host)
+    if all(each.phase is InputPhase.COMMITTING for each in call.inputs.values()):
+        return "has run, and waits until the files that it wrote to its volumes are committed"
     delayed = [each for each in call.inputs.values() if each.phase is InputPhase.DELAYED]
     if delayed and len(delayed) == len(call.inputs):
         return _why_delayed(call, delayed[0], host)

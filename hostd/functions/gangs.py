@@ -283,6 +283,9 @@ class Ranks:
         elif is_first and not found.is_cancelled:
             found.timer = self._parts.timers.call_later(OTHERS_WAIT_S, partial(self._answer, token))
 
+    def input_ended(self, container_id: ContainerId, token: int, timings: InputTimings) -> None:
+        """Ignore it: a gang takes its next input when all ranks have committed."""
+
     def _raised(
         self, container_id: ContainerId, found: _Input | None, fields: Sequence[bytes]
     ) -> None:

@@ -9,7 +9,7 @@ containers, ``answers`` brings outcomes to callers, ``lookup`` answers questions
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Literal, cast
@@ -88,6 +88,7 @@ class Scheduler:
         logs: LogWriter | None = None,
         timers: Timers | None = None,
         allocator: Allocator,
+        newest_version: Callable[[str], int] = lambda _: 0,
     ) -> None:
         self._clock = clock
         self._history = history
@@ -101,6 +102,7 @@ class Scheduler:
             history=history,
             logs=logs,
             allocator=allocator,
+            newest_version=newest_version,
         )
         self._begin()
 
@@ -417,6 +419,7 @@ class Scheduler:
         parent: str = "",
         origin: str = "",
         yielded: int = 0,
+        is_list: bool = False,
         session: str = "",
         person: str = "",
         asked_from: str = "",
@@ -430,6 +433,7 @@ class Scheduler:
             caller: the container whose code makes it; its input ``parent`` waits for the call.
             origin: the id of the call that this one goes on with, after a daemon was lost.
             yielded: how many values of that call's generator its caller has.
+            is_list: all its inputs exist already, so they need the same versions of volumes.
             session: calls of the same one prefer the same container.
             person: who asks a served model. The model's owner still owns the call.
             asked_from: the container from which that person asks.
@@ -464,6 +468,7 @@ class Scheduler:
         )
         call.origin, call.session = origin or call_id, session
         call.yielded_before, call.person = yielded, person
+        call.floors = engine.floors_of(pool) if is_list else None
         if asked_from and pool.users.note(
             engine.fleet.allocator.ledger.allocations.get(asked_from), at_us
         ):

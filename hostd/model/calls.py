@@ -173,6 +173,8 @@ class RunnerInput(msgspec.Struct, frozen=True, array_like=True, tag="input"):
     """Of the class that the container serves."""
     goes_on: bool = False
     """The next input belongs to the same batch."""
+    floors: dict[str, int] | None = None
+    """The version of each volume, by its id, that the input must see."""
 
 
 class HeldInput(msgspec.Struct, frozen=True, array_like=True):

@@ -49,6 +49,8 @@ class CallOpen(Record, frozen=True, kw_only=True, tag_field="t", tag="call"):
     """Of the inputs, in that call."""
     yielded: Annotated[int, Meta(ge=0)] = 0
     """How many values of that call's generator the client has."""
+    is_list: bool = False
+    """All inputs of this map exist already, so they need no files that are committed later."""
 
 
 class Inputs(Record, frozen=True, kw_only=True, tag_field="t", tag="inputs"):

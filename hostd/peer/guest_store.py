@@ -10,6 +10,7 @@ import asyncio
 import builtins
 import contextlib
 import math
+import sys
 from collections import OrderedDict
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Literal
@@ -242,6 +243,10 @@ class GuestStore(Store):
         """Have the leader check and propose it; PermissionDeniedError, else as ``Store``."""
         request = Request("propose", domains.encode(command).decode())
         return await self._lab.ask(request, Any, timeout_s or WAIT_S)
+
+    def newest_version(self, volume_id: str) -> int:
+        """Return a number beyond all versions, so that the caller asks the leader."""
+        return sys.maxsize
 
     async def barrier(self, *, timeout_s: float | None = None) -> None:
         """Nothing here can be behind: the leader answers each query after its own barrier."""

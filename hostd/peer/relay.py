@@ -126,6 +126,7 @@ async def carry(
     connection: socket.socket,
     *,
     ends_both: bool = False,
+    before_first: Callable[[], Awaitable[None]] | None = None,
     after_piece: Callable[[], Callable[[], Awaitable[None]] | None] = lambda: None,
     receive_rest: Callable[[], Awaitable[None]] | None = None,
     on_end: Callable[[], None] = lambda: None,
@@ -138,6 +139,7 @@ async def carry(
         channel: to the other host.
         connection: a socket that does not block.
         ends_both: once the other side has ended, writes to the socket fail too.
+        before_first: holds up the socket's first bytes. If it raises ``Error``, none is sent.
         after_piece: may return a function that sends the socket's further bytes another way.
         receive_rest: writes such bytes to the socket, once an empty message has announced them.
         on_end: is called when the socket has got all, just before it learns of the end.
@@ -145,13 +147,16 @@ async def carry(
     loop = asyncio.get_running_loop()
 
     async def out() -> None:
-        piece = b"?"
+        piece, wait = b"?", before_first
         while piece:
             try:
                 piece = await loop.sock_recv(connection, PIECE_BYTES)
             except OSError:
                 piece = b""
             if piece:
+                if wait is not None:
+                    await wait()
+                    wait = None
                 await channel.send(piece)
                 if (send_rest := after_piece()) is not None:
                     await channel.send(b"")

@@ -139,6 +139,8 @@ class Upstream:
     """Returns the code with which the server's WebSocket is closed, in place of the client's."""
     inspect: Callable[[aiohttp.ClientResponse], Awaitable[None]] | None = None
     """Sees an answer first, and raises if the client shall not get it."""
+    before_answer: Callable[[], Awaitable[None]] | None = None
+    """``send`` awaits this when the head of an answer has come, and raises what it raises."""
 
     async def pass_on(
         self, request: web.BaseRequest, target: str, headers: Headers
@@ -156,9 +158,16 @@ class Upstream:
         self, method: str, target: str, headers: Headers, body: object = None
     ) -> aiohttp.ClientResponse:
         """Send a request, and return the answer when its head has come. The caller releases it."""
-        return await self.session.request(
+        answer = await self.session.request(
             method, self._url(target), headers=headers, data=body, allow_redirects=False
         )
+        try:
+            if self.before_answer is not None:
+                await self.before_answer()
+        except BaseException:
+            answer.close()
+            raise
+        return answer
 
     def _url(self, target: str) -> URL:
         # As a path, the query is not parsed, so that even a lone question mark stays.

@@ -64,6 +64,10 @@ class Inotify:
         path = f"/proc/self/fd/{target}" if isinstance(target, int) else target
         return _checked(_LIBC.inotify_add_watch(self.fd, os.fsencode(path), mask))
 
+    def remove(self, watch: int) -> None:
+        """End a watch, unless it has ended with its file."""
+        _LIBC.inotify_rm_watch(self.fd, watch)
+
     def read(self) -> list[Event]:
         """Return the next events in their order, or an empty list if none is waiting."""
         try:

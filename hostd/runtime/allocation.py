@@ -16,7 +16,6 @@ import asyncio
 import builtins
 import contextlib
 import itertools
-import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
@@ -110,6 +109,8 @@ class Workload(ABC):
     output: OutputSink = Silence()
     logged_until_us = 0
     """For ``adopt``: the time of the last line that ``output`` has from an earlier daemon."""
+    is_server = False
+    """It has connections that outlast inputs, so its volumes catch up on a timer."""
 
     def start_turn(self) -> contextlib.AbstractAsyncContextManager[object]:
         """Held from when the GPUs are free until the container runs."""
@@ -253,10 +254,6 @@ class Allocations:
 class Allocation:
     """One entry of the table and its container. ``async with`` closes it."""
 
-    inputs: Callable[[], Collection[int]] = tuple
-    """Returns the tokens of the inputs that a function's container has."""
-    answered_at_s = -math.inf
-    """When such a container has last ended an input, on the monotonic clock."""
     unified_bytes = 0
     """The host's memory that it holds through a GPU, which its cgroup does not count."""
     unified_peak_bytes = 0
@@ -474,6 +471,7 @@ class Allocation:
             is_shifted=root.first_id > 0,
             access=access,
             user=VolumeUser(VolumeAuthor.of(self.held), workload.notify),
+            is_job=self.held.kind == "job",
         )
 
     async def adopt(
@@ -547,6 +545,9 @@ class Allocation:
             refusals = self._host.runtime.refusals
             listener = workload.refusal_listener(refusals)
             self.stack.enter_context(refusals.listening(container.address, listener))
+        if (attachments := self._host.attachments) is not None:
+            is_timed = workload.is_server or self.held.kind in ("sandbox", "shell")
+            attachments.note_created(container, is_timed=is_timed)
         workload.on_created(container)
 
     async def _tell_host_oom(self, container: Container) -> None:

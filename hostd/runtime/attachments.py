@@ -13,6 +13,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -38,7 +39,7 @@ from hostd.model.workspaces import JOBS_MOUNT, has_workspace_files
 from hostd.runtime.accounts import Account
 from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount, ContainerSpec
-from hostd.runtime.volumes.attached_volume import AttachedVolume
+from hostd.runtime.volumes.attached_volume import AttachedVolume, HostView
 from hostd.runtime.volumes.committing_volume import VolumeParts
 from hostd.runtime.volumes.directory_mounts import bind_directory, unbind_directory
 from hostd.runtime.volumes.directory_threads import DirectoryThreads
@@ -55,6 +56,7 @@ from hostd.store.sealing import PREFIX, Sealer
 from hostd.store.work.job_volumes import MountedVersion
 
 if TYPE_CHECKING:
+    from hostd.runtime.container import Container
     from hostd.runtime.runtime import Runtime
     from hostd.runtime.volumes.live.attached import AttachedLiveVolume
     from hostd.runtime.volumes.live.mounts import LiveMounts
@@ -130,6 +132,7 @@ class KeptMounts(msgspec.Struct, frozen=True, kw_only=True):
     """The user whose rights it has in ``directories``."""
     author: VolumeAuthor | None = None
     live: list[VolumeMount] = []
+    is_job: bool = False
 
 
 def read_mounts(run_dir: Path) -> dict[str, KeptMounts]:
@@ -148,6 +151,7 @@ class _Held:
     volumes: list[AttachedVolume] = field(default_factory=list)
     directories: list[Path] = field(default_factory=list)
     buckets: list[Path] = field(default_factory=list)
+    is_job: bool = False
     is_adopted: bool = False
     is_whole: bool = True
     """False: a mount was lost while no daemon was there."""
@@ -184,6 +188,7 @@ class Attachments:
         self._store = store
         self._sealer = sealer
         self._parts = volumes
+        self._view = HostView(store.newest_version)
         self._live = live
         self._runtime = runtime
         self._buckets = buckets
@@ -210,6 +215,7 @@ class Attachments:
             held = self._held[container_id] = _Held(
                 directories=list(map(Path, kept.directories)),
                 buckets=list(map(Path, kept.buckets)),
+                is_job=kept.is_job,
                 is_adopted=True,
                 access=DirectoryAccess(Mounter(name=kept.mounter)),
                 user=VolumeUser(kept.author or VolumeAuthor(container_id=container_id)),
@@ -228,8 +234,20 @@ class Attachments:
         if (held := self._held.get(author.container_id)) is not None:
             held.user.author, held.user.notify = author, notify
 
+    def note_created(self, container: Container, *, is_timed: bool) -> None:
+        """Note the container that has been made with these mounts, or taken over with them.
+
+        Args:
+            is_timed: it catches up within seconds, also while it takes no input.
+        """
+        # A mount cannot be replaced below gVisor.
+        standstill = None if container.spec.isolation == "gvisor" else container.frozen
+        for volume in self.followed(container.id):
+            volume.note_running(container.pid or 0, standstill)
+            volume.is_timed = is_timed
+
     def followed(self, container_id: str) -> list[AttachedVolume]:
-        """Return the volumes of a workspace that runs on this host."""
+        """Return those versioned volumes of a container on this host whose view can move."""
         volumes = self._held.get(container_id, _Held()).volumes
         return [each for each in volumes if each.follows]
 
@@ -314,6 +332,7 @@ class Attachments:
             mounter=held.access.mounter.name,
             author=held.user.author,
             live=[volume.mount for volume in held.live],
+            is_job=held.is_job,
         )
         write_note(self._notes / container_id, kept)
 
@@ -357,6 +376,7 @@ class Attachments:
         is_shifted: bool = False,
         access: DirectoryAccess | None = None,
         user: VolumeUser | None = None,
+        is_job: bool = False,
     ) -> Attached:
         """What a container that is about to start gets; ``detach`` must follow its end.
 
@@ -368,6 +388,7 @@ class Attachments:
             is_shifted: the container has a user namespace.
             access: from ``directory_access``, if there are host directories.
             user: whose the container is, and how they are told about its volumes.
+            is_job: its read-only volumes stay at one version, so that it can be replayed.
 
         Raises:
             NotFoundError: a secret, volume or directory is not there.
@@ -381,7 +402,9 @@ class Attachments:
         for secret in secrets:
             env |= await self.variables(secret)
         user = user or VolumeUser(VolumeAuthor(container_id=container_id))
-        held = self._held[container_id] = _Held(access=access or DirectoryAccess(), user=user)
+        held = self._held[container_id] = _Held(
+            is_job=is_job, access=access or DirectoryAccess(), user=user
+        )
         try:
             binds = [
                 await self._bind(container_id, held, mount, is_shifted, environment)
@@ -438,29 +461,35 @@ class Attachments:
         return left
 
     async def run(self) -> None:
-        """Commit volumes of running containers every few seconds, for ever."""
+        """Commit the volumes of running containers and let timed ones catch up, for ever."""
         async with asyncio.TaskGroup() as tasks:
             for container_id in self._ended:
                 tasks.create_task(self.detach(container_id))
             if self._tokens is not None:
                 tasks.create_task(self._tokens.run())
-            await self._commit_when_due(tasks)
+            await self._attend_to_volumes(tasks)
 
-    async def _commit_when_due(self, tasks: asyncio.TaskGroup) -> None:
-        turns, begun = asyncio.Semaphore(DRAFTS_AT_ONCE), set[AttachedVolume]()
+    async def _attend_to_volumes(self, tasks: asyncio.TaskGroup) -> None:
+        turns, begun = asyncio.Semaphore(DRAFTS_AT_ONCE), set[Callable[[], Awaitable[object]]]()
 
-        async def commit(volume: AttachedVolume) -> None:
-            async with turns:
-                await volume.commit_draft()
-            begun.remove(volume)
+        async def take_turn(step: Callable[[], Awaitable[object]], *, is_draft: bool) -> None:
+            async with turns if is_draft else nullcontext():
+                await step()
+            begun.remove(step)
+
+        def begin(step: Callable[[], Awaitable[object]], *, is_draft: bool = False) -> None:
+            if step not in begun:
+                begun.add(step)
+                tasks.create_task(take_turn(step, is_draft=is_draft))
 
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now = time.monotonic()
             for volume in (each for held in self._held.values() for each in held.volumes):
-                if volume.due_at <= now and not volume.mount.read_only and volume not in begun:
-                    begun.add(volume)
-                    tasks.create_task(commit(volume))
+                if volume.due_at <= now and not volume.mount.read_only:
+                    begin(volume.commit_draft, is_draft=True)
+                if volume.needs_attention:
+                    begin(volume.attend)
 
     async def commit(self, container_id: str, volume_id: str) -> int:
         """Commit a volume for code in a container; the newest version."""
@@ -473,6 +502,16 @@ class Attachments:
         for volume in self._held.get(container_id, _Held()).volumes:
             if not volume.mount.read_only:
                 await volume.commit()
+
+    async def settle(self, container_id: str) -> None:
+        """Commit what a container has written, before its result counts. Raises as ``commit``."""
+        for volume in self.followed(container_id):
+            await volume.settle()
+
+    async def catch_up(self, container_id: str) -> None:
+        """Show a container all that has been committed. Raises as ``AttachedVolume.catch_up``."""
+        for volume in self.followed(container_id):
+            await volume.catch_up()
 
     async def commit_drafts(self, container_id: str) -> None:
         """Make the next background commits of a container at once. Each reports its own failure."""
@@ -591,14 +630,17 @@ class Attachments:
     ) -> AttachedVolume:
         assert self._parts is not None
         name = f"{container_id}-v{len(held.volumes)}"
-        follows = held.user.shows_conflicts = has_workspace_files(container_id)
-        if follows and mount == JOBS_MOUNT:
+        is_workspace = held.user.shows_conflicts = has_workspace_files(container_id)
+        follows = not (held.is_job and mount.read_only)
+        make: Callable[..., AttachedVolume] = partial(
+            AttachedVolume, follows=follows, host=self._view
+        )
+        if is_workspace and mount == JOBS_MOUNT:
             make = self._jobs_directory
-        else:
-            make = partial(AttachedVolume, follows=follows)
         volume = make(
             held.user, name, mount, self._parts, is_shifted=is_shifted, owner=held.access.owner
         )
+        volume.expects_deliveries = not held.is_job
         held.volumes.append(volume)
         return volume
 

@@ -9,9 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
-from hostd.agent.entry.files import Files
 from hostd.errors import (
-    ConflictError,
     ContainerStartError,
     InvalidError,
     NotFoundError,
@@ -19,7 +17,7 @@ from hostd.errors import (
 )
 from hostd.fs import FileSystem, RootFS
 from hostd.ids import ImageId, new_id
-from hostd.model import FileRequest, Mount, VolumeMount
+from hostd.model import Mount, VolumeMount
 from hostd.runtime import Container
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.oci import rootfs
@@ -29,10 +27,6 @@ from hostd.runtime.volumes.live_mount import LiveMount
 
 IMAGES_MAX = 32
 """Mounted in one sandbox at a time; each is an overlay."""
-EVICTING_PATHS = 1_200
-"""gVisor caches 1,000 paths for each of its mounts, and closes files 100 at a time."""
-EVICTING_ROUNDS_MAX = 20
-"""A round frees one level of directories, the deepest first."""
 _RESERVED = (*rootfs.PSEUDO_DIRECTORIES, "/etc/hosts", "/etc/resolv.conf", INIT_TARGET)
 
 
@@ -116,21 +110,6 @@ class Mounts:
             volume = attachments.volume(container.id, mount.volume_id)
             volume.shown_at(self._volumes[mount], is_propagated=self._is_propagated)
 
-    async def reload(self, attachments: Attachments) -> int:
-        """Show the newest versions of its volumes; how many it has.
-
-        Raises:
-            ConflictError: a file of one is open.
-        """
-        container, root = self._container, self._own.root
-        assert container is not None, "not begun"
-        if self._is_propagated:
-            with contextlib.suppress(ConflictError):
-                return await attachments.reload_all(container.id)
-            for mount in self._volumes:
-                await _evict(container, Files(root.path, uid=0, gid=0), _plain(mount.path))
-        return await attachments.reload_all(container.id)
-
     async def mount_image(self, path: str, image: ImageId) -> None:
         """Show an image at a path, writable, in place of one that is there.
 
@@ -205,39 +184,6 @@ class Mounts:
             await self.unmount_image(path)
         while self._volumes:
             await asyncio.to_thread(self._volumes.popitem()[1].close)
-
-
-async def _evict(container: Container, files: Files, point: str) -> None:
-    """Make gVisor close what only its cache holds of a mount, by having it look up other paths.
-
-    It has no command for that. Its own search of PATH does it, and needs nothing of the image.
-    """
-    scratch = f"{'/tmp' if _is_below(point, '/tmp') else ''}/.{new_id('tmp')}"
-    paths = [f"{scratch}/{number}" for number in range(EVICTING_PATHS)]
-    directory, program = posixpath.split(INIT_TARGET)
-
-    def make() -> None:
-        with files.entered(scratch) as root_fd:
-            for path in paths:
-                rootfs.make_directory(root_fd, path)
-
-    def held() -> set[str]:
-        return {path for path in container.open_paths() if f"{point}/" in f"{path}/"}
-
-    if not (left := await asyncio.to_thread(held)):
-        return
-    try:
-        await asyncio.to_thread(make)
-        env = {"PATH": ":".join((*paths, directory))}
-        for _ in range(EVICTING_ROUNDS_MAX):
-            process = await container.exec([program, "-V"], env=env, cwd="/")
-            await process.close()
-            before, left = left, await asyncio.to_thread(held)
-            if not left or left >= before:
-                break
-    finally:
-        remove = FileRequest(op="remove", path=scratch, recursive=True)
-        await asyncio.to_thread(files.change, remove)
 
 
 def _plain(path: str) -> str:

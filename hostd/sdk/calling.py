@@ -14,6 +14,7 @@ from hostd.sdk.flag import LoopFlag
 from hostd.sdk.payload import pack_input, pack_parts, unpack, unpack_exception
 from hostd.sdk.platform.waits import acquire
 from hostd.sdk.twin import warn_if_in_loop
+from hostd.sdk.volume_sync import sync_volumes, sync_volumes_async
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,12 +38,18 @@ class Target:
         self.stream = stream
         self.function_id = function_id
         self.parent = "" if parent is None else f',"parent":"{parent}"'
-        """The input that makes the calls, as a part of their headers."""
+        """The input that makes the calls, and further fields, as a part of their headers."""
 
     def extended(self, suffix: str) -> Target:
         """Where calls of a variant or a method of it go."""
         target = Target(self.stream, self.function_id + suffix)
         target.parent = self.parent
+        return target
+
+    def of_list(self) -> Target:
+        """Return where a map goes whose inputs all exist already."""
+        target = self.extended("")
+        target.parent += ',"is_list":true'
         return target
 
     def header(self, call_id: str, kind: str, sizes: Sequence[int], *, last: bool) -> bytes:
@@ -60,6 +67,7 @@ def call(function: Function[Any, Any, Any], args: Sequence[Any], kwargs: dict[st
     target = target_of(function)
     refuse_generator(function)
     parts = pack_parts(function, args, kwargs)
+    sync_volumes()
     call_id = new_call_id()
     waiter = _Waiter()
     target.stream.add(call_id, waiter)
@@ -72,6 +80,7 @@ def call(function: Function[Any, Any, Any], args: Sequence[Any], kwargs: dict[st
         target.stream.cancel(call_id)
         raise
     target.stream.drop(call_id)
+    sync_volumes()
     return value_of(waiter)
 
 
@@ -82,6 +91,7 @@ async def call_async(
     target = target_of(function)
     refuse_generator(function)
     payload = pack_input(function, args, kwargs)
+    await sync_volumes_async()
     call_id = new_call_id()
     waiter = _AsyncWaiter()
     target.stream.add(call_id, waiter)
@@ -94,6 +104,7 @@ async def call_async(
         target.stream.cancel(call_id)
         raise
     target.stream.drop(call_id)
+    await sync_volumes_async()
     return value_of(waiter)
 
 

@@ -356,9 +356,10 @@ class SpawnMap(_Method, Generic[R_co]):
         self, *input_iterators: Iterable[Any], kwargs: Mapping[str, Any] = {}
     ) -> FunctionCall[R_co]:
         """Return when the cluster has all inputs; ``iter()`` gives the results in order."""
+        from hostd.sdk.pump import zipped
         from hostd.sdk.spawning import spawn_map
 
-        return spawn_map(self._function, _zipped(input_iterators), dict(kwargs))
+        return spawn_map(self._function, zipped(input_iterators), dict(kwargs))
 
     async def aio(
         self, *input_iterators: Iterable[Any], kwargs: Mapping[str, Any] = {}
@@ -430,10 +431,11 @@ class Map(_Method, Generic[R_co]):
         it is.
         """
         from hostd.sdk.mapping import map_inputs
+        from hostd.sdk.pump import zipped
 
         results = map_inputs(
             self._function,
-            _zipped(input_iterators),
+            zipped(input_iterators),
             kwargs=kwargs,
             order_outputs=order_outputs,
             return_exceptions=return_exceptions,
@@ -562,10 +564,11 @@ class ForEach(_Method):
     ) -> None:
         """Wait until every input is done; results are dropped."""
         from hostd.sdk.mapping import map_inputs
+        from hostd.sdk.pump import zipped
 
         for _ in map_inputs(
             self._function,
-            _zipped(input_iterators),
+            zipped(input_iterators),
             kwargs=kwargs,
             order_outputs=False,
             return_exceptions=ignore_exceptions,
@@ -590,11 +593,3 @@ class ForEach(_Method):
             return_exceptions=ignore_exceptions,
         ):
             pass
-
-
-def _zipped(input_iterators: tuple[Iterable[Any], ...]) -> Iterator[tuple[Any, ...]]:
-    if not input_iterators:
-        raise InvalidError(
-            "map was given no inputs", hint="pass at least one iterable: f.map([1, 2])"
-        )
-    return zip(*input_iterators)

@@ -32,6 +32,7 @@ from hostd.sdk.twin import (
     both_static_waiting,
     both_waiting,
 )
+from hostd.sdk.volume_sync import sync_steps
 from hostd.sdk.waiting import finish, pause, with_deadline
 
 TYPE_CHECKING = False
@@ -263,6 +264,8 @@ def ask_for_results(
             continue
         away_since = None
         calls, items = _parse(data)
+        if items:
+            yield from sync_steps()
         is_over = any(call["has_ended"] or call["is_expired"] for call in calls)
         if items or is_over or (deadline is not None and time.monotonic() >= deadline):
             return calls, items

@@ -19,6 +19,7 @@ from hostd.sdk.flag import LoopFlag, ThreadFlag
 from hostd.sdk.payload import pack_input, unpack
 from hostd.sdk.receipts import Receipts
 from hostd.sdk.twin import warn_if_in_loop
+from hostd.sdk.volume_sync import sync_volumes, sync_volumes_async
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -68,10 +69,12 @@ def _consume(target: Target, payload: bytes) -> Iterator[Any]:
     flag = ThreadFlag()
     call = _GeneratorCall(target, flag)
     try:
+        sync_volumes()
         call.open(payload)
         while True:
             flag.lower()
             while (item := call.take()) is not None:
+                sync_volumes()
                 _, status, fields = item
                 if status == "yield":
                     yield unpack(fields[0])
@@ -89,10 +92,12 @@ async def _consume_async(target: Target, payload: bytes) -> AsyncIterator[Any]:
     flag = LoopFlag()
     call = _GeneratorCall(target, flag)
     try:
+        await sync_volumes_async()
         call.open_later(payload)
         while True:
             flag.lower()
             while (item := call.take()) is not None:
+                await sync_volumes_async()
                 _, status, fields = item
                 if status == "yield":
                     yield unpack(fields[0])

@@ -19,15 +19,15 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
-from hostd.errors import InternalError, from_problem
+from hostd.errors import Error, InternalError, from_problem
 from hostd.sdk.calling import new_call_id
 from hostd.sdk.failed_input import SHOWN_BYTES_MAX
 from hostd.sdk.receipts import WINDOW_BYTES_MIN, Receipts
+from hostd.sdk.volume_sync import sync_volumes
 
 if TYPE_CHECKING:
     from typing import Any
 
-    from hostd.errors import Error
     from hostd.sdk.calling import Target
     from hostd.sdk.flag import Flag
 
@@ -135,6 +135,11 @@ class MapCall:
                 return
             header, payloads = self._next_frame()
             has_more = bool(self._queued)
+        try:
+            sync_volumes()
+        except Error as error:
+            self.lost(error)
+            return
         self._target.stream.send(header, payloads)
         if has_more:
             self._target.stream.later(self.send_queued)

@@ -15,8 +15,9 @@ from hostd.sdk.failed_input import name_input
 from hostd.sdk.flag import LoopFlag, ThreadFlag
 from hostd.sdk.map_call import MapCall
 from hostd.sdk.payload import pack_input, unpack
-from hostd.sdk.pump import AsyncPump, start_pump
+from hostd.sdk.pump import AsyncPump, ZippedLists, start_pump
 from hostd.sdk.twin import warn_if_in_loop
+from hostd.sdk.volume_sync import sync_volumes, sync_volumes_async
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
@@ -84,7 +85,7 @@ def map_inputs(
 ) -> Iterator[Any]:
     """Check now, run when the first result is asked for."""
     warn_if_in_loop(function.name, "map")
-    target = _target_of_map(function)
+    target = _target_of_map(function, inputs)
     order = _order_of(function.name, order_outputs, return_exceptions)
     return _consume(target, inputs, _packer(function, kwargs), order)
 
@@ -98,16 +99,16 @@ def map_inputs_async(
     return_exceptions: bool,
 ) -> AsyncIterator[Any]:
     """The same for ``async for``."""
-    target = _target_of_map(function)
+    target = _target_of_map(function, inputs)
     order = _order_of(function.name, order_outputs, return_exceptions)
     return _consume_async(target, inputs, _packer(function, kwargs), order)
 
 
-def _target_of_map(function: Function[Any, Any, Any]) -> Target:
+def _target_of_map(function: Function[Any, Any, Any], inputs: object) -> Target:
     target = target_of(function)
     refuse_generator(function, "map")
     if getattr(target.stream, "on_detached_map", None) is None:
-        return target
+        return target.of_list() if isinstance(inputs, (list, tuple, ZippedLists)) else target
     from hostd.sdk.detached_map import detached_target
 
     return detached_target(function, target)
@@ -140,6 +141,7 @@ def _consume(target: Target, inputs: Iterable[Any], pack: Pack, order: _Order) -
             if call.is_over(order.count, items):
                 return
             if items:
+                sync_volumes()
                 yield from order.values(call, items)
             else:
                 flag.wait()
@@ -171,8 +173,7 @@ async def _consume_async(
             items = call.take(order.held)
             if call.is_over(order.count, items):
                 return
-            if not items:
-                await flag.wait()
+            await (sync_volumes_async() if items else flag.wait())
             for value in order.values(call, items):
                 yield value
     finally:

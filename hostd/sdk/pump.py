@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import InvalidError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
     from typing import Any, Union
 
     from hostd.sdk.flag import LoopFlag, ThreadFlag
@@ -108,10 +108,18 @@ async def _each(inputs: AnyIterable) -> AsyncIterator[Any]:
             yield value
 
 
-def zipped_async(
-    inputs: tuple[AnyIterable, ...],
-) -> AnyIterable:
-    """The inputs as tuples of arguments; asynchronous when one of them is.
+class ZippedLists:
+    """The rows of several lists, which all exist before a map begins."""
+
+    def __init__(self, columns: Sequence[Any]) -> None:
+        self._columns = columns
+
+    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+        return zip(*self._columns)
+
+
+def zipped(inputs: Sequence[Iterable[Any]]) -> Iterable[tuple[Any, ...]]:
+    """Return the inputs as tuples of arguments.
 
     Raises:
         InvalidError: there are none.
@@ -120,9 +128,22 @@ def zipped_async(
         raise InvalidError(
             "map was given no inputs", hint="pass at least one iterable: f.map([1, 2])"
         )
+    rows = zip(*inputs)  # This refuses at once what cannot be iterated.
+    is_list = all(isinstance(each, (list, tuple, range)) for each in inputs)
+    return ZippedLists(inputs) if is_list else rows
+
+
+def zipped_async(
+    inputs: tuple[AnyIterable, ...],
+) -> AnyIterable:
+    """The inputs as tuples of arguments; asynchronous when one of them is.
+
+    Raises:
+        InvalidError: there are none.
+    """
     plain = [each for each in inputs if not isinstance(each, AsyncIterable)]
     if len(plain) == len(inputs):
-        return zip(*plain)
+        return zipped(plain)
     return _zip_async(inputs)
 
 

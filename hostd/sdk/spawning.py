@@ -23,6 +23,7 @@ from hostd.sdk.platform.waits import result_of
 from hostd.sdk.shared import shared_stream
 from hostd.sdk.steady import SteadyStream
 from hostd.sdk.twin import warn_if_in_loop
+from hostd.sdk.volume_sync import sync_volumes, sync_volumes_async
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -93,6 +94,7 @@ async def spawn_async(
     call_id = new_call_id()
     header = _spawn_header(function, call_id, [len(payload)], last=True, key=key)
     stream, answer = target_of(function).stream, _Answer(call_id)
+    await sync_volumes_async()
     try:
         stream.add(call_id, answer)
         # Not from here: a send may wait for the host, and the loop must not.
@@ -209,6 +211,7 @@ def _send(
     function: Function[Any, Any, Any], call_id: str, header: bytes, payloads: Sequence[bytes]
 ) -> str:
     """Send a message until it is answered; the id of the call that runs."""
+    sync_volumes()
     deadline = time.monotonic() + AGAIN_S
     stream = target_of(function).stream
     while True:

@@ -38,6 +38,7 @@ from hostd.store.change import Change
 from hostd.store.engine.applying import Outcome, apply_command, apply_entry
 from hostd.store.engine.switch import BeginSwitch, switch_of
 from hostd.store.files.ballast import BALLAST_BYTES, START_BYTES, Ballast
+from hostd.store.files.newest_versions import NewestVersions
 from hostd.store.raft import Entry, Kind, Membership, Ready
 
 log = get_logger(__name__)
@@ -95,6 +96,8 @@ class Disk:
         self.policy = Policy()
         """As of ``applied``."""
         self.grants = Grants()
+        """As of ``applied``."""
+        self.newest_versions = NewestVersions()
         """As of ``applied``."""
         self.etcd_log = ""
         """The name in etcd of the log that this state follows; empty: the embedded engine's."""
@@ -173,6 +176,7 @@ class Disk:
         self.etcd_log = schema.etcd_log_of(db)
         self._check_log()
         self.grants = current_grants(db, Grants())  # Another state may have the same count.
+        self.newest_versions.load(db)
         self._read_changes()
 
     def _read_changes(self) -> None:
@@ -180,6 +184,7 @@ class Disk:
         db, before = self._open_db(), self.switch
         self.policy, self.switch = policy_of(db), switch_of(db)
         self.grants = current_grants(db, self.grants)
+        self.newest_versions.update(db)
         if self.switch is not None and self.switch != before:
             self.switch_begun(self.switch)
 

@@ -348,6 +348,10 @@ class Store:
         """With whom things are shared, as of the last command applied here; without I/O."""
         return self._disk.grants
 
+    def newest_version(self, volume_id: str) -> int:
+        """Return a volume's newest version as of the last command applied here, without I/O."""
+        return self._disk.newest_versions.of(volume_id)
+
     async def mounter(self, owner: str) -> Mounter:
         """Return what a host must know of the owner of work that mounts its directories."""
         return await self.unix_accounts.mounter(owner, has_owners_rules=self.policy.ownership)

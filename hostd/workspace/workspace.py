@@ -125,6 +125,9 @@ class Workspaces:
 class Workspace(InteractiveAttempt, Workload):
     """A workspace that starts, runs or saves its last files on this host."""
 
+    has_inputs = False
+    """A file that is in the way must not lock its owner out, so it catches up on a timer alone."""
+
     def __init__(
         self,
         kind: Workspaces,

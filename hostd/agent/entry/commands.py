@@ -23,7 +23,7 @@ from functools import partial
 
 from hostd.agent.entry.journal import Command, Journal, Ring
 from hostd.agent.entry.overflow import Overflow, OverflowSpace
-from hostd.agent.entry.process import LastingCommand, Running
+from hostd.agent.entry.process import Commit, LastingCommand, Running
 from hostd.agent.entry.results import ResultFile
 from hostd.agent.entry.sent_input import SentInput
 from hostd.agent.entry.spool import Spool, Tail
@@ -235,10 +235,12 @@ class Commands:
             for memory, name in zip(memories, names, strict=True)
         ]
 
-    async def live(self, container: Container, command: LastingCommand, *, is_main: bool) -> None:
+    async def live(
+        self, container: Container, command: LastingCommand, commit: Commit, *, is_main: bool
+    ) -> None:
         """Follow a command to its end, and keep its result."""
         try:
-            await command.live(lingers=not is_main)
+            await command.live(commit, lingers=not is_main)
         finally:
             del self._unfinished[command.id]
             container.forget_command(self._process_name(command.id))

@@ -34,6 +34,7 @@ from hostd.model.allocations import HeldAllocation
 from hostd.model.jobs import JobOutcome
 from hostd.runtime import Container
 from hostd.runtime.rules.ending import signal_group
+from hostd.runtime.saving.pending import NO_LEADER, problem_of
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.jobs import AttemptEnd
 
@@ -58,8 +59,16 @@ class Ending:
     """Its own command has ended by itself."""
 
 
+LEADER_WAIT_S = 300.0
+"""A command that has written to a volume fails if the lab has had no leader for so long."""
+LEADER_PAUSE_S = 0.25
+
+
 class InteractiveAttempt(Attempt):
     """Runs commands in a container until the first reason to end comes."""
+
+    has_inputs = True
+    """Each command begins with the newest files of its volumes, and ends with their commit."""
 
     def __init__(
         self,
@@ -263,6 +272,40 @@ class InteractiveAttempt(Attempt):
         """Return whether a client may still come for a result, although the attempt has ended."""
         return False
 
+    # --- volumes ---------------------------------------------------------------------------------
+
+    async def catch_up(self) -> None:
+        """Show the container all that has been committed, before it does something for a client.
+
+        Raises:
+            Error: a volume's newest files cannot be shown.
+        """
+        if self.has_inputs and (attachments := self._parts.allocations.attachments) is not None:
+            await attachments.catch_up(self.id)
+
+    async def settle(self) -> None:
+        """Commit what the container has written, before a client learns that it is written.
+
+        Raises:
+            Error: a volume cannot be committed, or another writer was first.
+        """
+        if self.has_inputs and (attachments := self._parts.allocations.attachments) is not None:
+            await attachments.settle(self.id)
+
+    async def _problem_of_commit(self) -> str:
+        """Settle after a command, and return what has gone wrong. An ending attempt skips that."""
+        until_s = time.monotonic() + LEADER_WAIT_S
+        while self.ending is None:
+            try:
+                await self.settle()
+            except (Error, OSError) as error:
+                if not isinstance(error, NO_LEADER) or time.monotonic() > until_s:
+                    return f"hostd: {problem_of(error)}"
+                await asyncio.sleep(LEADER_PAUSE_S)
+            else:
+                break
+        return ""
+
     # --- commands --------------------------------------------------------------------------------
 
     def adopt_commands(self, container: Container, main_id: str) -> None:
@@ -274,6 +317,7 @@ class InteractiveAttempt(Attempt):
     async def _run_command(self, process_id: str, request: ProcessRequest) -> None:
         outcome: LastingCommand | Exception = ConflictError(f"{self.title} has ended")
         try:
+            await self.catch_up()
             outcome = await self.commands.start(self.running(), process_id, request)
         except Exception as error:  # noqa: BLE001 - the request raises it, and the attempt goes on
             if self.ending is None:
@@ -282,7 +326,9 @@ class InteractiveAttempt(Attempt):
             self._starts.pop(process_id).set_result(outcome)
         if isinstance(outcome, LastingCommand):
             assert self.container is not None, self.id
-            await self.commands.live(self.container, outcome, is_main=False)
+            await self.commands.live(
+                self.container, outcome, self._problem_of_commit, is_main=False
+            )
 
     # --- its life --------------------------------------------------------------------------------
 
@@ -372,7 +418,9 @@ class InteractiveAttempt(Attempt):
                 self._on_main(self.main)
                 self._tasks.create_task(self._follow(self.main))
             for process in first:
-                living = self.commands.live(container, process, is_main=process is self.main)
+                living = self.commands.live(
+                    container, process, self._problem_of_commit, is_main=process is self.main
+                )
                 self._tasks.create_task(living, name=process.id)
             if self.main is not None and self.main.may_lack_output:
                 self.notify(

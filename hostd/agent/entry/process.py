@@ -22,6 +22,8 @@ from hostd.runtime.streams import CHUNK_BYTES
 TIMED_OUT = -1
 """Return code of a command whose own time was over, as Modal has it."""
 OVERDUE_S = 0.5
+Commit = Callable[[], Awaitable[str]]
+"""Commits the files of a command that has exited, and returns what has gone wrong."""
 
 
 def time_left_s(deadline_s: float) -> float:
@@ -130,10 +132,11 @@ class LastingCommand:
         for spool in self.spools:
             spool.stop_waiting()
 
-    async def live(self, *, lingers: bool) -> None:
+    async def live(self, commit: Commit, *, lingers: bool) -> None:
         """Gather its output until it ends.
 
         Args:
+            commit: is awaited before anybody learns the return code, which it can make a failure.
             lingers: its streams stay open for a moment after its return code is known.
         """
         running, process = self._running, self._process
@@ -142,6 +145,10 @@ class LastingCommand:
         try:
             if process is not None and returncode is None:
                 returncode = await self._run(running, process)
+                if problem := await commit():
+                    returncode = returncode or 1
+                    running.journal.write(STREAMS.index("stderr"), f"{problem}\n".encode())
+                    await self.stderr.advance()
                 if lingers and returncode != TIMED_OUT:
                     self._end_with(returncode)
                     process.linger()

@@ -456,6 +456,11 @@ class _Ward:
                 lambda events: events.input_output(container_id, token, status, fields, timings)
             )
 
+    def input_ended(self, container_id: ContainerId, token: int, timings: InputTimings) -> None:
+        """Pass it on if somebody listens."""
+        if self._listener is not None:
+            self._listener.input_ended(container_id, token, timings)
+
     def container_line(
         self, container_id: ContainerId, stream: str, text: bytes, at_us: int
     ) -> None:

@@ -42,6 +42,9 @@ class ContainerEvents(Protocol):
     ) -> None:
         """An input was answered, wholly or (``yield``) in part; its lines were handed on before."""
 
+    def input_ended(self, container_id: ContainerId, token: int, timings: InputTimings) -> None:
+        """An input has returned, and its answer waits for a commit. This news may be dropped."""
+
     def container_line(
         self, container_id: ContainerId, stream: str, text: bytes, at_us: int
     ) -> None:

@@ -18,7 +18,6 @@ import os
 import shutil
 import signal
 import socket
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -37,7 +36,7 @@ from hostd.agent.functions.ending import (
     exit_error,
     with_tail,
 )
-from hostd.agent.functions.events import LOST, ContainerEvents
+from hostd.agent.functions.events import DECLINED, LOST, ContainerEvents
 from hostd.agent.functions.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
 from hostd.agent.functions.phases import PhaseTimer
 from hostd.agent.functions.runner_link import Hello, Ready, RunnerLink, RunnerSocket
@@ -49,6 +48,7 @@ from hostd.agent.functions.survivors import (
     streaming_methods,
     web_methods,
 )
+from hostd.agent.functions.volume_gate import Answer, gate_for
 from hostd.agent.functions.workshop import Workshop
 from hostd.errors import (
     BlobMissingError,
@@ -64,7 +64,13 @@ from hostd.errors import (
 )
 from hostd.ids import ContainerId
 from hostd.log import get_logger
-from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
+from hostd.model import (
+    FunctionDefinition,
+    HeldInput,
+    InputTimings,
+    OutputStatus,
+    RunnerInput,
+)
 from hostd.runner import wire
 from hostd.runner.wire import WITHDRAWN
 from hostd.runtime import disk_use
@@ -118,17 +124,17 @@ class FunctionContainer(Workload):
         self.output = self
         self.is_full = fullness_of(events)
         self._answered: dict[int, HeldInput] = {}
-        """These inputs have a last answer, which waits behind a flood of lines."""
+        """These inputs have a last answer, which waits behind a flood of lines or for a commit."""
         self._loop = asyncio.get_running_loop()
         self._survivor = survivor
         held = survivor.inputs if survivor is not None else None
         self._link = RunnerLink(self, workshop.clock, held, memory=workshop.memory)
-        self._allocation.inputs = lambda: self._link.inputs
-        if survivor is not None:  # It may have answered while no daemon ran.
-            self._allocation.answered_at_s = time.monotonic()
+        attachments = workshop.allocations.attachments
+        self._gate = gate_for(self, self._link, attachments, function.spec.mounts)
         self._notes = Notes(workshop.run_dir / "ct" / container_id)
         self._streaming = streaming_methods(function.spec)
         self._web_methods = web_methods(function.spec)
+        self.is_server = bool(self._web_methods)
         self._generator_methods = generator_methods(function.spec)
         self.generators: dict[int, HeldInput] = {}
         """The generators that run, with the ids that a next leader gets, but no next daemon."""
@@ -185,7 +191,13 @@ class FunctionContainer(Workload):
         if not self._is_reported:
             streams = entry.method in self._streaming
             is_request = entry.method in self._web_methods
-            self._link.send_input(entry, streams=streams, is_request=is_request)
+            if self._gate is not None:
+                self._gate.before_input(entry)
+            try:
+                self._link.send_input(entry, streams=streams, is_request=is_request)
+            finally:
+                if self._gate is not None:
+                    self._gate.after_input()
             if entry.method in self._generator_methods:
                 sent_us = self._link.inputs[entry.token].sent_us
                 self.generators[entry.token] = HeldInput(entry.token, entry.input_id, sent_us)
@@ -246,7 +258,8 @@ class FunctionContainer(Workload):
 
     def _mark_paused(self) -> None:
         if self._socket is not None:
-            self._socket.mark_paused(self.generators if self._is_congested else self._paused_us)
+            pauses_all = self._is_congested or (self._gate is not None and self._gate.is_full)
+            self._socket.mark_paused(self.generators if pauses_all else self._paused_us)
 
     def discount_pauses(self) -> None:
         """Move the start of paused generators on, from which a next leader counts their timeout."""
@@ -292,6 +305,9 @@ class FunctionContainer(Workload):
                 for step in self._steps:
                     step.cancel()
             exited = await self._allocation.stop(verdict.grace_s, ask_main=self._ask_to_end)
+            if self._gate is not None:
+                self._drain()
+                await self._gate.finish()
             self._report(*self._explain(verdict, exited))
         except Exception as error:  # the root of a container's task: its owner must hear of the end
             log.exception("a container's task failed", container=self.id)
@@ -449,7 +465,7 @@ class FunctionContainer(Workload):
 
     async def _accept_web(self) -> None:
         assert self._web is not None, self.id
-        await self._shop.web.serve(self._web)
+        await self._shop.web.serve(self._web, self._gate and self._gate.wait_committed)
 
     async def _accept(self) -> None:
         assert self._socket is not None, self.id
@@ -637,12 +653,37 @@ class FunctionContainer(Workload):
         """It answers; first what it wrote until then."""
         if status != "yield" and (held := self._link.last_answered) and held.token == token:
             self._answered[token] = held
-            self._allocation.answered_at_s = time.monotonic()
-        self._when_drained(partial(self._pass_on_output, token, status, fields, timings))
+        pass_on = self.release_answer if self._gate is None else self._gate.pass_on
+        self._when_drained(partial(pass_on, Answer(token, status, fields, timings)))
 
-    def _pass_on_output(
-        self, token: int, status: OutputStatus, fields: Sequence[bytes], timings: InputTimings
-    ) -> None:
+    def link_closed(self, violation: str | None) -> None:
+        """Its runner is gone: usually its process too, in a moment."""
+        if violation is not None:
+            text = f"{self.who} was killed: its runner broke the protocol ({violation})"
+            self._decide(Verdict(error=ContainerExitedError(text), by_itself=True))
+        elif not self._verdict.done():
+            text = f"{self.who} was killed: its runner closed the connection and did not end"
+            verdict = Verdict(error=ContainerExitedError(text), by_itself=True)
+            self._call_later(CLOSED_GRACE_S, lambda: self._decide(verdict))
+
+    # --- GateOwner -----------------------------------------------------------------------------
+
+    def announce_answer(self, answer: Answer) -> None:
+        """Tell the leader that it can take another input."""
+        if not self._is_reported:
+            self._events.input_ended(self.id, answer.token, answer.timings)
+
+    def decline_input(self, token: int, timings: InputTimings) -> None:
+        """Let the leader run an input elsewhere."""
+        self.release_answer(Answer(token, "failed", [DECLINED], timings))
+
+    def note_fullness(self) -> None:
+        """Pause its generators, or let them go on."""
+        self._mark_paused()
+
+    def release_answer(self, answer: Answer) -> None:
+        """Pass an answer on to the leader."""
+        token, status, fields, timings = answer
         if status != "yield":
             self._answered.pop(token, None)
         if status == "raised" and b"No route to host" in b"".join(fields[1:2]):
@@ -655,16 +696,6 @@ class FunctionContainer(Workload):
             if token in self._paused_us:
                 self.pause_input(token, is_paused=False)
             self.generators.pop(token, None)
-
-    def link_closed(self, violation: str | None) -> None:
-        """Its runner is gone: usually its process too, in a moment."""
-        if violation is not None:
-            text = f"{self.who} was killed: its runner broke the protocol ({violation})"
-            self._decide(Verdict(error=ContainerExitedError(text), by_itself=True))
-        elif not self._verdict.done():
-            text = f"{self.who} was killed: its runner closed the connection and did not end"
-            verdict = Verdict(error=ContainerExitedError(text), by_itself=True)
-            self._call_later(CLOSED_GRACE_S, lambda: self._decide(verdict))
 
     def _when_drained(self, callback: Callable[[], None]) -> None:
         if self._container is None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId
-from hostd.model import FunctionDefinition, ImageConfig
+from hostd.model import FunctionDefinition, ImageConfig, VolumeMount
 from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.model.apps import PIDS_OF_HOST
 from hostd.runtime import syscalls
@@ -135,6 +135,8 @@ def container_spec(
         mounts.append(BindMount(source=shares.api, target=API_TARGET))
         own["HOSTD_SOCKET"] = f"{API_TARGET}/hostd.sock"
         own["HOSTD_TOKEN"] = shares.credential
+        if any(isinstance(each, VolumeMount) for each in spec.mounts):
+            own["HOSTD_HAS_VOLUMES"] = "1"
     env = {"GLIBC_TUNABLES": HUGE_PAGES, **image.env, **attached.env, **spec.env, **own}
     return ContainerSpec(
         ends_whole_at_limit=True,

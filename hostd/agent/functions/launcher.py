@@ -71,7 +71,8 @@ class Indifference:
     def container_state(self, *_: object) -> None:
         """Nothing."""
 
-    container_ready = input_output = container_line = container_exited = container_state
+    container_ready = container_line = container_exited = container_state
+    input_output = input_ended = container_state
 
 
 class Launcher:

@@ -23,6 +23,7 @@ from hostd.agent.functions.remote_wire import (
     RUN,
     Acknowledge,
     CancelInput,
+    Ended,
     Exited,
     Kill,
     Launch,
@@ -65,6 +66,7 @@ ACKNOWLEDGE_AFTER_S = 0.25
 
 _encode = msgspec.msgpack.Encoder().encode
 # Any: a union is no type that mypy accepts as an argument.
+_News = Resumed | State | Ready | Output | Ended | Line | Used
 _reports: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Report)
 
 Spawn = Callable[[Coroutine[Any, Any, None]], object]
@@ -298,9 +300,7 @@ class RemoteContainer:
         for token in self._broken.union(self._inherited).difference(tokens):
             self._pass_on(Output(token, "failed", [LOST], InputTimings()), events)
 
-    def _take(
-        self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
-    ) -> float:
+    def _take(self, report: _News, events: ContainerEvents) -> float:
         """Pass a report on, and return how long a flood of lines must rest after it."""
         if not isinstance(report, Line):
             self._pass_on(report, events)
@@ -327,9 +327,16 @@ class RemoteContainer:
         if self._listens and self._channel is not None:  # Else ``Resume`` says it.
             self._channel.send_nowait(_encode(Acknowledge(until_us)))
 
-    def _pass_on(
-        self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
-    ) -> None:
+    def _pass_on_line(self, line: Line, events: ContainerEvents) -> None:
+        events.container_line(self.id, line.stream, line.text, line.at_us)
+        self._logged_until_us = line.at_us
+        if self._logs is not None and not self._will_acknowledge:
+            self._will_acknowledge = True
+            asyncio.get_running_loop().call_later(
+                ACKNOWLEDGE_AFTER_S, self._acknowledge_on_time, self._logs
+            )
+
+    def _pass_on(self, report: _News, events: ContainerEvents) -> None:
         match report:
             case Output(token, status, _, timings) if token in self._broken:
                 if status != "yield":
@@ -340,17 +347,12 @@ class RemoteContainer:
                     self._inputs.pop(token, None)
                     self._inherited.pop(token, None)
                 events.input_output(self.id, token, status, fields, timings)
+            case Ended(token, timings):
+                events.input_ended(self.id, token, timings)
             case Resumed(tokens):
                 self._catch_up(tokens, events)
-            case Line(stream, text, at_us):
-                if not self._is_left:  # Else it is the next leader's to store.
-                    events.container_line(self.id, stream, text, at_us)
-                    self._logged_until_us = at_us
-                    if self._logs is not None and not self._will_acknowledge:
-                        self._will_acknowledge = True
-                        asyncio.get_running_loop().call_later(
-                            ACKNOWLEDGE_AFTER_S, self._acknowledge_on_time, self._logs
-                        )
+            case Line() if not self._is_left:  # Else it is the next leader's to store.
+                self._pass_on_line(report, events)
             case State(state):
                 events.container_state(self.id, state)
             case Ready(phases_us):

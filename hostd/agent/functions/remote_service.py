@@ -21,6 +21,7 @@ from hostd.agent.functions.remote_wire import (
     CancelInput,
     Claim,
     Claimed,
+    Ended,
     Exited,
     Kill,
     Launch,
@@ -319,6 +320,9 @@ class _Reporter:
             self._answers.append((self._loop.time(), held, output, size))
             self._bytes += size
             self.forget_arrived()
+
+    def input_ended(self, _container_id: ContainerId, token: int, timings: InputTimings) -> None:
+        self.tell(Ended(token, timings))
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """Send a line of a build step, which is not kept here."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from hostd.agent.functions.web_hub import FarConnection, WebHub, names_host
+from hostd.agent.functions.web_hub import FarConnection, WebHub, WritingConnection, names_host
 from hostd.agent.functions.web_shortcut import GREETING, Shortcuts
 from hostd.errors import Error, NotFoundError
 from hostd.ids import HostId, is_guest
@@ -61,13 +61,20 @@ class RemoteWeb:
             connection.close()
             return
         channel.send_nowait(key.encode())
+        wait = connection.wait_committed if isinstance(connection, WritingConnection) else None
         try:
             # Under a later leader, this is all that tells the app that its client has left.
             if named is None or is_guest(cluster.host_id):
-                await carry(channel, connection, ends_both=True)
+                await carry(channel, connection, ends_both=True, before_first=wait)
             else:
                 with self._shortcuts.sending(named, key, connection) as after_piece:
-                    await carry(channel, connection, ends_both=True, after_piece=after_piece)
+                    await carry(
+                        channel,
+                        connection,
+                        ends_both=True,
+                        before_first=wait,
+                        after_piece=after_piece,
+                    )
         finally:
             channel.reset()
 

@@ -112,6 +112,13 @@ class Output(msgspec.Struct, frozen=True, array_like=True, tag="output"):
     timings: InputTimings
 
 
+class Ended(msgspec.Struct, frozen=True, array_like=True, tag="ended"):
+    """As ``ContainerEvents.input_ended``."""
+
+    token: int
+    timings: InputTimings
+
+
 class Line(msgspec.Struct, frozen=True, array_like=True, tag="line"):
     """As ``ContainerEvents.container_line``."""
 
@@ -151,7 +158,7 @@ Order = (
     | Kill
     | Acknowledge
 )
-Report = Resumed | State | Ready | Output | Line | Used | Exited
+Report = Resumed | State | Ready | Output | Ended | Line | Used | Exited
 
 
 class LeftContainer(msgspec.Struct, frozen=True, array_like=True):

@@ -189,6 +189,8 @@ class RunnerLink(asyncio.BufferedProtocol):
         self._side_by_side = False
         self._gathered: list[bytes] = []
         """Of a runner with several inputs at a time: small frames of this turn of the loop."""
+        self._kept: dict[int, tuple[bytes, ...]] | None = None
+        """The fields of inputs that the runner must not get yet, or None if it may get all."""
 
     # --- to the runner ---
 
@@ -232,7 +234,38 @@ class RunnerLink(asyncio.BufferedProtocol):
             return
         more = b"1" if entry.goes_on else b""
         ids = entry.call_id.encode(), entry.input_id.encode(), entry.method.encode()
-        fields = (payload, *ids, more)
+        if self._kept is not None:
+            self._kept[token] = (payload, *ids, more)
+        else:
+            self._send_fields(token, (payload, *ids, more))
+
+    @property
+    def keeps_inputs_back(self) -> bool:
+        """Whether ``keep_inputs_back`` is in force."""
+        return self._kept is not None
+
+    def keep_inputs_back(self) -> None:
+        """Let the next inputs count as sent, but keep them from the runner."""
+        self._kept = self._kept or {}
+
+    def send_kept_inputs(self) -> None:
+        """Let the runner have the inputs that were kept back, and all later ones."""
+        kept, self._kept = self._kept or {}, None
+        for token, fields in kept.items():
+            self._send_fields(token, fields)
+
+    def drop_kept_inputs(self) -> list[int]:
+        """Return the tokens of the inputs that were kept back, which the owner must answer."""
+        kept, self._kept = self._kept or {}, None
+        self.withdrawn -= kept.keys()
+        return [token for token in kept if self.inputs.pop(token, None) is not None]
+
+    def begun_tokens(self) -> list[int]:
+        """Return the tokens of the unanswered inputs that the runner may have begun."""
+        return [token for token in self.inputs if token not in (self._kept or ())]
+
+    def _send_fields(self, token: int, fields: tuple[bytes, ...]) -> None:
+        payload = fields[0]
         if self._waiting is not None:
             self._waiting[token] = _frame(wire.INPUT, token, fields)
         elif self._side_by_side and len(self.inputs) > 1 and len(payload) <= GATHERED_BYTES_MAX:

@@ -26,6 +26,7 @@ HOST_CHARS = 8
 KEY_TIMEOUT_S = 5.0
 """For a runner to name its key after it has connected."""
 BACKLOG = 1_000
+WaitCommitted = Callable[[], Awaitable[None]]
 
 
 class FarConnection(socket.socket):
@@ -33,6 +34,13 @@ class FarConnection(socket.socket):
 
     has_ended = False
     """Whether that host has sent all. Until then, an end of this socket is a loss on the way."""
+
+
+class WritingConnection(socket.socket):
+    """The connection of a container on this host that has volumes."""
+
+    wait_committed: WaitCommitted
+    """A response must not reach its client before this has returned."""
 
 
 class WebHub:
@@ -62,12 +70,18 @@ class WebHub:
             coming.result().close()
         coming.cancel()
 
-    async def serve(self, listener: socket.socket) -> None:
+    async def serve(
+        self, listener: socket.socket, wait_committed: WaitCommitted | None = None
+    ) -> None:
         """Take connections of one container, for as long as it lives."""
         loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as tasks:
             while True:
                 connection, _ = await loop.sock_accept(listener)
+                if wait_committed is not None:
+                    connection = WritingConnection(fileno=connection.detach())
+                    connection.setblocking(False)
+                    connection.wait_committed = wait_committed
                 tasks.create_task(self._welcome(connection))
 
     async def _welcome(self, connection: socket.socket) -> None:

@@ -22,7 +22,7 @@ from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 from multidict import CIMultiDict, MultiMapping
 
-from hostd.agent.functions.web_hub import FarConnection, WebHub
+from hostd.agent.functions.web_hub import FarConnection, WebHub, WritingConnection
 from hostd.api.auth.endpoint_passes import PASS_COOKIE
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
@@ -210,9 +210,14 @@ class Exchange:
         if not self._coming.done() or self._coming.cancelled():
             error = self._ended.result() if self._ended.done() else None
             raise error or Error("the function did not answer the request")
-        self._client.connector.add(self._key, self._coming.result())
+        self._client.connector.add(self._key, connection := self._coming.result())
+        wait = connection.wait_committed if isinstance(connection, WritingConnection) else None
         return Upstream(
-            self._client.session, self._key, answer_headers=forwarded, ping_s=WEB_PING_S
+            self._client.session,
+            self._key,
+            answer_headers=forwarded,
+            ping_s=WEB_PING_S,
+            before_answer=wait,
         )
 
     async def request(

@@ -31,6 +31,7 @@ def absolute_path(request: web.Request) -> str:
 
 async def _files_of(entrance: Entrance, request: web.Request) -> tuple[Files, str]:
     sandbox = await entrance.sandbox(request, request.match_info["id"])
+    await sandbox.catch_up()
     if not is_viewer(request):
         sandbox.touch()
     assert sandbox.files is not None, sandbox.id
@@ -89,7 +90,12 @@ async def write_file(entrance: Entrance, request: web.Request) -> FileInfo:
             await asyncio.to_thread(_write, fd, piece, path)
     finally:
         os.close(fd)
+    await _settle(entrance, request)
     return await asyncio.to_thread(files.info, path)
+
+
+async def _settle(entrance: Entrance, request: web.Request) -> None:
+    await (await entrance.sandbox(request, request.match_info["id"])).settle()
 
 
 def _write(fd: int, data: bytes, path: str) -> None:
@@ -144,6 +150,7 @@ async def change_files(entrance: Entrance, request: web.Request) -> web.Response
     """Make, remove, rename."""
     files, _ = await _files_of(entrance, request)
     await asyncio.to_thread(files.change, await body_of(request, FileRequest))
+    await _settle(entrance, request)
     return reply({})
 
 

@@ -198,7 +198,7 @@ async def reload_sandbox_volumes(
 ) -> Done:
     """Show it the newest versions of its volumes."""
     sandbox = await entrance.sandbox(request, ref)
-    count = await sandbox.with_mounts(lambda mounts: mounts.reload(attachments))
+    count = await sandbox.with_mounts(lambda _: attachments.reload_all(sandbox.id))
     return Done(count=count)
 
 

@@ -382,6 +382,7 @@ class ClientStream:
                 parent=header.parent,
                 origin=header.origin,
                 yielded=header.yielded,
+                is_list=header.is_list,
                 owner=self._owner_now(),
             )
         except Error as error:

@@ -25,6 +25,7 @@ from hostd.errors import InvalidError
 from hostd.fs.volumes import find, listing, regular_files
 from hostd.ids import ContainerId
 from hostd.model import (
+    Done,
     VolumeCopy,
     VolumeDone,
     VolumeFile,
@@ -318,6 +319,18 @@ async def commit_volume(
     """
     caller = _container(request)
     return VolumeDone(version=await attachments.commit(caller, volume_id))
+
+
+@route("POST /volume-sync", public=False, here=True, containers=unguarded)
+async def sync_volumes(attachments: Attachments, request: web.Request) -> Done:
+    """Commit the calling container's volumes, and let it catch up with them.
+
+    The SDK asks this of a function's host around the calls that the function makes.
+    """
+    caller = _container(request)
+    await attachments.settle(caller)
+    await attachments.catch_up(caller)
+    return Done()
 
 
 @route(

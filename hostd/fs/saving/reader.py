@@ -157,6 +157,11 @@ class ChangeReader:
         return self._is_last
 
     @property
+    def has_restless_files(self) -> bool:
+        """Whether the last reading has found files that can change without an event."""
+        return bool(self._open_paths or self.changing)
+
+    @property
     def is_complete(self) -> bool:
         """Whether the last reading has left no file out."""
         return self._shortfall is None

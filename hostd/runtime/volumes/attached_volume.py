@@ -1,8 +1,10 @@
-"""A volume in a workspace, which shows what others commit without being asked.
+"""A volume in a container: what the container sees of others' commits, and when it has new files.
 
-Their changes are put into the mounted overlay (``fs/following``). So all programs of the workspace
-keep one view, also those that have a file open or their working directory there, and so do the
-commands that borrow GPUs. Only for very large changes is the overlay replaced, if nobody uses it.
+A container *catches up* when it takes an input, reloads, or takes a lock. Servers, sandboxes and
+workspaces also do so on a timer. Others' changes are put into the mounted overlay
+(``fs/following``), so all programs of the container keep one view, also those that have a file open
+or their working directory there. Only for very large changes is the overlay replaced, if nobody
+uses it. A job's read-only mount does not follow: it is replaced, and only by ``reload``.
 """
 
 from __future__ import annotations
@@ -14,19 +16,24 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
-from functools import cached_property, partial
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from hostd.errors import ConflictError, Error, InvalidError
 from hostd.fs import Node, RootFS
+from hostd.fs.ownership import Owner
 from hostd.ids import ImageId
 from hostd.log import get_logger
+from hostd.model import VolumeMount
 from hostd.model.conflicts import path_text
-from hostd.runtime.volumes.committing_volume import CommittingVolume
+from hostd.runtime.volumes.committing_volume import CommittingVolume, VolumeParts
 from hostd.runtime.volumes.follower import Follower
 from hostd.runtime.volumes.live_mount import change_inside
+from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
+from hostd.runtime.volumes.write_watch import WatchedLayer, WriteWatch
 
 log = get_logger(__name__)
 
@@ -39,16 +46,49 @@ Standstill = Callable[[], AbstractAsyncContextManager[object]]
 """Pauses all programs of the container. Raises ConflictError if another container shares it."""
 
 
+@dataclass(frozen=True, slots=True)
+class HostView:
+    """What all volumes of a host share, so that they know without I/O when nothing is to do."""
+
+    newest_version: Callable[[str], int] = lambda _: 0
+    writes: WriteWatch = field(default_factory=WriteWatch)
+
+
 class AttachedVolume(CommittingVolume):
-    """One volume in one workspace; on the daemon's loop."""
+    """One volume in one container; on the daemon's loop."""
 
-    _pid = 0
-    _remount_at_s = 0.0
-    _standstill: Standstill | None = None
+    def __init__(
+        self,
+        user: VolumeUser,
+        name: str,
+        mount: VolumeMount,
+        parts: VolumeParts,
+        *,
+        is_shifted: bool = False,
+        owner: Owner | None = None,
+        follows: bool = False,
+        host: HostView | None = None,
+    ) -> None:
+        super().__init__(
+            user, name, mount, parts, is_shifted=is_shifted, owner=owner, follows=follows
+        )
+        self.is_timed = False
+        """``attend`` lets it catch up."""
+        self.expects_deliveries = True
+        """Its follower is made before the container runs, which could see the making."""
+        self._host = host or HostView()
+        self._pid = 0
+        self._standstill: Standstill | None = None
+        self._remount_at_s = 0.0
+        self._reached = 0
+        self._followers: dict[VolumeOverlay, Follower] = {}
+        self._watched: dict[VolumeOverlay, WatchedLayer] = {}
+        self._is_settled = False
+        """The commit after the watches' last reset has succeeded."""
 
-    @cached_property
-    def _followers(self) -> dict[VolumeOverlay, Follower]:
-        return {}
+    def note_running(self, pid: int, standstill: Standstill | None) -> None:
+        """Name a process of the container. Without a standstill, catching up keeps the overlay."""
+        self._pid, self._standstill = pid, standstill
 
     @property
     def images(self) -> list[ImageId]:
@@ -64,13 +104,101 @@ class AttachedVolume(CommittingVolume):
                 roots.sort(key=lambda each: each.stat().st_dev == device)
         return self._directory_in(roots[-1])
 
+    # --- the container's own writes ------------------------------------------------------------
+
+    @property
+    def is_clean(self) -> bool:
+        """Whether all that the container has written is certainly committed."""
+        if self.mount.read_only:
+            return True
+        if not self._is_settled:
+            return False
+        for overlay in self._overlays:
+            layer = self._watched.get(overlay)
+            if layer is None or overlay.reader.has_restless_files:
+                return False
+            if self._host.writes.is_touched(layer):
+                return False
+        return True
+
+    async def settle(self) -> None:
+        """Commit before a result counts, unless nothing was written. Raises as ``commit``."""
+        if not self.is_clean:
+            await self._alone(self._settle)
+
+    async def _settle(self) -> None:
+        if self.is_clean or self._is_closing:
+            return
+        self._is_settled = False
+        for overlay in self._overlays:
+            if overlay not in self._watched:
+                self._watched[overlay] = WatchedLayer(overlay.root.upper, overlay.root.path)
+            await asyncio.to_thread(self._host.writes.reset, self._watched[overlay])
+        await self._commit(is_draft=True, is_awaited=True)
+        self._is_settled = True
+
+    # --- others' writes ------------------------------------------------------------------------
+
+    def is_behind(self, version: int) -> bool:
+        """Return whether the container lacks changes that were committed up to this version."""
+        self._reached = max(self._reached, self._seen)
+        return self._reached < version
+
+    async def catch_up(self, version: int | None = None) -> None:
+        """Show the container at least this version, or all that has been committed anywhere.
+
+        A file that the container has changed itself stays, and its next commit decides about it.
+
+        Raises:
+            ConflictError: a file cannot be replaced, as when it is open for writing.
+            Error, OSError: the version cannot be read.
+        """
+        if version is not None and not self.is_behind(version):
+            return
+        newest = partial(self._host.newest_version, self.mount.volume_id)
+        if version is None or newest() < version:
+            await self._parts.writer.wait_current()
+        if self.is_behind(newest()):
+            self._refuse(await self._alone(lambda: self._catch_up(self._pid)))
+
+    def _refuse(self, obstacles: Mapping[bytes, str]) -> None:
+        for path, why in obstacles.items():
+            raise ConflictError(
+                f"volume at {self.mount.path} has a newer {path_text(path[1:])},"
+                f" which cannot be shown here: {why}"
+            )
+
     async def follow(self, pid: int, standstill: Standstill) -> None:
         """Show each new version to the container of a process, until cancelled."""
-        self._pid, self._standstill = pid, standstill
+        self.note_running(pid, standstill)
         while True:
             started_s = time.monotonic()
             await self.refresh()
             await asyncio.sleep(max(FOLLOW_EVERY_S, min(time.monotonic() - started_s, PAUSE_S_MAX)))
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether ``attend`` has anything to do."""
+        return self._is_due or any(e.delivery.has_expired_rounds for e in self._followers.values())
+
+    @property
+    def _is_due(self) -> bool:
+        return self.is_timed and self.is_behind(self._host.newest_version(self.mount.volume_id))
+
+    async def attend(self) -> None:
+        """Catch up if the volume is timed, and delete the files that deliveries have replaced."""
+        if self._is_due:
+            await self.refresh()
+            return
+        try:
+            await self._alone(self._clear_expired)
+        except OSError as error:
+            log.warning("replaced files are kept", volume=self.mount.volume_id, why=str(error))
+
+    async def _clear_expired(self) -> None:
+        for follower in list(self._followers.values()):
+            if follower.delivery.has_expired_rounds:
+                await self._clear(follower, is_last=False)
 
     async def refresh(self, *, is_awaited: bool = False) -> None:
         """Show the newest version, and tell the owner what stands in the way.
@@ -84,7 +212,7 @@ class AttachedVolume(CommittingVolume):
             self._notices.not_followed(await self._alone(lambda: self._catch_up(self._pid)))
         except (Error, OSError) as error:
             if isinstance(error, Error) and error.fields.get("is_overtaken"):
-                return  # The workspace is stopping.
+                return  # The container is stopping.
             why = error.text if isinstance(error, Error) else error.strerror
             self._notices.tell(f"the changes of others are not shown here yet: {why}")
 
@@ -95,7 +223,7 @@ class AttachedVolume(CommittingVolume):
             pid: of a process of the container.
 
         Raises:
-            ConflictError: a file of the volume is open in the container.
+            ConflictError: a newer file cannot be shown, because it is in use in the container.
         """
         try:
             return await self._alone(partial(self._reload if self.follows else self._remount, pid))
@@ -148,20 +276,16 @@ class AttachedVolume(CommittingVolume):
         await self._commit()
         await self._parts.writer.wait_current()
         version, _ = await self._parts.writer.newest(self.mount.volume_id)
-        for path, why in (await self._catch_up(pid)).items():
-            raise ConflictError(
-                f"volume at {self.mount.path} is reloaded except for {path_text(path[1:])}: {why}"
-            )
+        self._refuse(await self._catch_up(pid))
         return version
 
     async def _catch_up(self, pid: int) -> Mapping[bytes, str]:
         """Bring the newest version into the container, and return what stands in the way."""
         version, image = await self._newest()
         obstacles: dict[bytes, str] = {}
+        await self._clear_expired()
         for overlay in list(self._overlays):
             follower = await self._follower_of(overlay)
-            if follower.delivery.has_expired_rounds:
-                await self._clear(follower, is_last=False)
             if overlay.committed.seen == version:
                 follower.note_equal(image)
                 continue
@@ -178,6 +302,7 @@ class AttachedVolume(CommittingVolume):
             outcome = await follower.apply(steps, image, lambda: not self._is_closing)
             if not outcome.left:
                 overlay.committed.seen = version
+                self._reached = max(self._reached, self._seen)
             obstacles |= outcome.obstacles
         return obstacles
 
@@ -223,8 +348,11 @@ class AttachedVolume(CommittingVolume):
             self._notices.rescued(old, new)
 
     async def _on_mounted(self, overlay: VolumeOverlay) -> None:
-        if self.follows:
-            with contextlib.suppress(Error, OSError):  # ``follow`` tries again, and says why.
+        self._reached = max(self._reached, overlay.committed.seen)
+        # Most jobs never need a follower. One that an earlier daemon had must finish its round.
+        had_follower = overlay.root.upper.with_name("staging").is_dir()
+        if self.follows and (self.expects_deliveries or had_follower):
+            with contextlib.suppress(Error, OSError):  # Catching up tries again, and says why.
                 await self._follower_of(overlay)
 
     def _on_committed(self, overlay: VolumeOverlay, own: Node) -> None:
@@ -232,6 +360,8 @@ class AttachedVolume(CommittingVolume):
             self._followers[overlay].note_commit(own)
 
     async def _on_unused(self, overlay: VolumeOverlay) -> None:
+        if (layer := self._watched.pop(overlay, None)) is not None:
+            await asyncio.to_thread(self._host.writes.release, layer)
         if (follower := self._followers.pop(overlay, None)) is not None:
             try:
                 await self._clear(follower, is_last=True)

@@ -38,6 +38,7 @@ from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.model.conflicts import VolumeAuthor
 from hostd.model.saves import SaveSubject
+from hostd.model.workspaces import has_workspace_files
 from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs as roots
 from hostd.runtime.saving.pending import NO_LEADER, PendingSaves, problem_of
@@ -179,14 +180,15 @@ class CommittingVolume:
         self._roots_made += 1
         name = f"{self._name}-{self._roots_made}"
         plain = await self._parts.fs.plain_image(image)
+        is_workspace = has_workspace_files(self._user.author.container_id)
         root = await self._parts.fs.mount_rootfs(
             name,
             [plain],
             follows=self.follows,
             is_shifted=self._is_shifted,
             owner=self._owner,
-            is_durable=self.follows or not self.mount.read_only,
-            joins_links=not self.follows,
+            is_durable=is_workspace or not self.mount.read_only,
+            joins_links=not is_workspace,
         )
         return await self._overlay(root, image, Committed(root.upper, version))
 
@@ -412,7 +414,7 @@ class CommittingVolume:
         except NotFoundError, BlobError:
             base = await self._parts.writer.fetch_base(overlay.image)
             if base != overlay.image:
-                if self.follows and not self._is_closing:
+                if has_workspace_files(self._user.author.container_id) and not self._is_closing:
                     raise  # Others' changes can be delivered only into a known tree.
                 overlay.image = base
                 await self._look_up_volume()

@@ -257,7 +257,7 @@ def test_a_snapshot_is_deleted_after_its_longest_ttl(servers, daemon):
 
 
 @pytest.mark.parametrize("isolation", ["runc", "gvisor"])
-def test_volumes_are_reloaded_unless_a_file_is_open(daemon, isolation):
+def test_volumes_are_reloaded_while_a_file_is_open(daemon, isolation):
     if isolation == "gvisor" and shutil.which("runsc") is None:
         pytest.skip("not here: gVisor is not installed")
     with hostd.Volume.ephemeral() as volume, hostd.Volume.ephemeral() as other:
@@ -268,8 +268,7 @@ def test_volumes_are_reloaded_unless_a_file_is_open(daemon, isolation):
             assert next(writer.stdout) == "open\n"
             with volume.batch_upload() as batch:
                 batch.put_file(__file__, "in/new")
-            with pytest.raises(RuntimeError, match="is open"):
-                box.reload_volumes()
+            box.reload_volumes()
             writer.stdin.write("late\n")
             writer.stdin.drain()
             assert (list(writer.stdout), writer.wait()) == ([], 0)

@@ -15,6 +15,10 @@ from hostd.agent.entry.spool import Spool
 CALLS = ("lseek", "pwrite", "splice", "read", "pread")
 
 
+async def nothing_to_commit():
+    return ""
+
+
 def take_and_die(journal, stream, source, *, after_calls):
     """Take a piece in a child that is killed after so many system calls; return whether it was."""
     if not (pid := os.fork()):
@@ -103,11 +107,11 @@ async def test_the_next_daemon_knows_whether_a_timeout_has_killed_a_command(by_t
         earlier = command_of(
             first, mock.AsyncMock(side_effect=lambda _: killed.set()), has_exited=False
         )
-        task = asyncio.create_task(earlier.live(lingers=False))
+        task = asyncio.create_task(earlier.live(nothing_to_commit, lingers=False))
         await asyncio.wait_for(killed.wait(), 30)
     kill = mock.AsyncMock()
     adopted = command_of(Journal(os.dup(first.fd)), kill, has_exited=True)
-    await adopted.live(lingers=False)
+    await adopted.live(nothing_to_commit, lingers=False)
     if by_timeout:
         task.cancel()
         await asyncio.wait([task])

@@ -19,6 +19,10 @@ pytestmark = pytest.mark.anyio
 CONTAINER = SimpleNamespace(kill_command=print, forget_command=str)
 
 
+async def nothing_to_commit():
+    return ""
+
+
 @pytest.fixture
 def shim():
     made = HeldFiles()
@@ -44,7 +48,7 @@ async def next_daemon(shim, tmp_path):
     table = commands.Commands(SimpleNamespace(id="sb-1", kind="sandbox"), shim, space)
     table.adopt(CONTAINER, "")
     for each in table.unfinished():
-        await table.live(CONTAINER, each, is_main=False)
+        await table.live(CONTAINER, each, nothing_to_commit, is_main=False)
     return table
 
 

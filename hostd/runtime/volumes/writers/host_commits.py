@@ -1,7 +1,7 @@
 """Knows which commits of ended work this host still owes, and answers other hosts about them.
 
-Only a writer's host knows that its processes have ended. A function's container outlives its
-inputs, so an idle one counts too: the question makes it commit what those inputs have written.
+Only a writer's host knows that its processes have ended. A running function owes nothing, because
+its answers wait for their commits.
 """
 
 from __future__ import annotations
@@ -123,19 +123,7 @@ class HostCommits:
             return partial(self._last_commit, volume)
         if allocation.container is None and self.attachments.is_adopted(container_id):
             return partial(self._after_adoption, volume)
-        is_new_question = question.only is None or question.commits_busy
-        if is_new_question and (question.commits_busy or not allocation.inputs()):
-            volume.commit_since(allocation.answered_at_s)
-        if (commit := volume.awaited_commit) is None:
-            return None
-
-        def look() -> OutstandingCommit | None:
-            if commit.done() and not commit.result():
-                return None
-            problem = commit.result() if commit.done() else ""
-            return self._outstanding(volume, problem=problem)
-
-        return look
+        return None
 
     def _last_commit(self, volume: AttachedVolume) -> OutstandingCommit | None:
         return self._outstanding(volume) if volume.overlays else None
