@@ -465,7 +465,8 @@ class FunctionContainer(Workload):
 
     async def _accept_web(self) -> None:
         assert self._web is not None, self.id
-        await self._shop.web.serve(self._web, self._gate and self._gate.wait_committed)
+        wait = None if self._gate is None else self._gate.wait_committed
+        await self._shop.web.serve(self._web, wait)
 
     async def _accept(self) -> None:
         assert self._socket is not None, self.id

@@ -328,6 +328,8 @@ class RemoteContainer:
             self._channel.send_nowait(_encode(Acknowledge(until_us)))
 
     def _pass_on_line(self, line: Line, events: ContainerEvents) -> None:
+        if self._is_left:  # It is the next leader's to store.
+            return
         events.container_line(self.id, line.stream, line.text, line.at_us)
         self._logged_until_us = line.at_us
         if self._logs is not None and not self._will_acknowledge:
@@ -351,7 +353,7 @@ class RemoteContainer:
                 events.input_ended(self.id, token, timings)
             case Resumed(tokens):
                 self._catch_up(tokens, events)
-            case Line() if not self._is_left:  # Else it is the next leader's to store.
+            case Line():
                 self._pass_on_line(report, events)
             case State(state):
                 events.container_state(self.id, state)
