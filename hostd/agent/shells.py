@@ -300,6 +300,8 @@ class ShellSession:
             raise ConflictError(
                 f"{shell.noun} was ended: {reason}", is_client_gone=reason == CLIENT_GONE
             )
+        if uncommitted := shell.allocation.uncommitted:
+            raise ConflictError("; ".join(uncommitted))
         return status
 
     async def _main(self) -> LastingCommand | None:

@@ -201,8 +201,6 @@ class JobAttempt(Attempt, Workload):
             name, is_for_script = (own.name, own.is_for_script) if own else ("SIGTERM", False)
             self._stop = Stop(outcome, reason, name, kill_at_s, grace_s, is_for_script)
             self._stopped_at_us = self._parts.clock.wall_us()
-            if outcome != "lost":  # The leader has fenced a lost attempt.
-                self.allocation.note_stop()
             if self._starting is not None:
                 self._starting.reschedule(0)
         elif kill_at_s < self._stop.kill_at_s:
@@ -316,7 +314,7 @@ class JobAttempt(Attempt, Workload):
         return self._rank
 
     async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:
-        """Commit the volumes and save the job's own files. Return what a quota has refused."""
+        """Commit the volumes and save the job's own files. Return what is not committed."""
         attachments = self._parts.allocations.attachments
         async with asyncio.TaskGroup() as tasks:
             noting = tasks.create_task(self._note_exit(end, layer.root))

@@ -227,11 +227,14 @@ class Job:
             return
         outcome, reason, failures, losses = attempt.outcome, attempt.reason, task.failures, 0
         state: JobState = "queued"
-        if attempt.stop == "requeued" and not self.status.is_cancelled:
+        is_cancelled = self.status.is_cancelled or "cancelled" in (outcome, attempt.stop)
+        if attempt.has_collided and not is_cancelled:  # Its other writes would be made twice.
+            state, outcome, failures = "failed", "failed", failures + 1
+        elif attempt.stop == "requeued" and not self.status.is_cancelled:
             outcome, reason = "requeued", attempt.stop_reason  # However it has ended.
         elif outcome == "succeeded":
             state = "succeeded"
-        elif self.status.is_cancelled or "cancelled" in (outcome, attempt.stop):
+        elif is_cancelled:
             state = "cancelled"
             if outcome != "cancelled":
                 outcome, reason = "cancelled", attempt.stop_reason or self.status.reason

@@ -191,6 +191,9 @@ class OpenJobs:
             return None
         if running.ranks:
             row = end_of_gang([each.row for each in running.ranks], job.terms.ends_with)
+            if collided := [each.row for each in running.ranks if each.row.has_collided]:
+                reason = f"{collided[0].reason} (rank {collided[0].rank})"
+                row = replace(row, outcome="failed", reason=reason, has_collided=True)
         job.settle(row)
         if row.outcome != "preempted" and job.task(row.position).state == "queued":
             self._doubt_image(job)

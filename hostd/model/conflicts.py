@@ -14,9 +14,21 @@ KEPT_US = KEPT_DAYS * 86_400 * 1_000_000
 PATHS_NAMED = 3
 """A message names so many files, and counts the others."""
 
-ConflictKind = Literal["replaced", "deleted", "late", "over_quota"]
-"""Another writer has replaced or deleted the file without having seen it; or the file's commit came
-late, and the volume had a newer one; or the volume had no room for it when its writer ended."""
+ConflictKind = Literal[
+    "collided", "not_deleted", "undecided", "late", "over_quota", "replaced", "deleted"
+]
+"""Why a volume lacks a change.
+
+- ``collided``: another writer has changed the file first.
+- ``not_deleted``: the same for a deletion, of which there is no copy.
+- ``undecided``: a collision of work that still runs, and whose next commit tries the file again.
+- ``late``: the work was given up.
+- ``over_quota``: the volume had no room for the file when its writer ended.
+- ``replaced``, ``deleted``: a recovery, or a commit of an earlier release, has taken the file away.
+"""
+COLLISIONS: tuple[ConflictKind, ...] = ("collided", "not_deleted", "undecided")
+"""These stay until somebody discards them. The others expire."""
+COLLIDED = "some of its changes to a volume are not committed, because another writer came first"
 
 
 class VolumeAuthor(Reply, frozen=True, kw_only=True):
@@ -56,7 +68,8 @@ class VolumeConflict(Reply, frozen=True, kw_only=True):
     written_by: VolumeAuthor
     lost_to: VolumeAuthor
     at_us: int
-    expires_at_us: int
+    expires_at_us: int | None
+    """None: the copy stays until somebody discards it."""
 
 
 def path_text(path: bytes | str) -> str:
@@ -78,9 +91,25 @@ def kept_text(volume: str) -> str:
     return f"hostctl volume conflicts {volume} has the lost copies for {KEPT_DAYS} days"
 
 
-def live_text(volume: str) -> str:
-    """Return the clause that says how to avoid conflicts."""
-    return f"writers see each other in a live volume: hostctl volume convert {volume} --live"
+def collision_advice(volume: str) -> str:
+    """Return the clauses that say how to get the files of a collision, and how to avoid one."""
+    return (
+        f"hostctl volume conflicts {volume} --get DIR fetches the copies that were not committed;"
+        " give each writer its own file, hold a lock (flock) while changing a shared one,"
+        f" or use a live volume: hostctl volume convert {volume} --live"
+    )
+
+
+def winners_text(conflicts: Sequence[VolumeConflict]) -> str:
+    """Return who has come first in these collisions."""
+
+    def winner(conflict: VolumeConflict) -> str:
+        first, own = conflict.lost_to, conflict.written_by
+        if not (first.title or first.owner):
+            return "another writer"
+        return "another container of " * (_title(first) == _title(own)) + _title(first)
+
+    return " and ".join(list(dict.fromkeys(map(winner, conflicts)))[:PATHS_NAMED])
 
 
 def shrunk_text(files: str) -> str:
@@ -96,20 +125,21 @@ def conflicts_text(
     files = files_text(
         [path for path in sizes if path and names_files], count or sum(sizes.values())
     )
+    if collided := [each for each in conflicts if each.kind in COLLISIONS]:
+        losers = list(dict.fromkeys(_title(each.written_by) for each in collided))
+        return (
+            f"in volume {first.volume}, {winners_text(collided)} changed {files} first, so the"
+            f" changes of {' and '.join(losers[:PATHS_NAMED])} there are not committed;"
+            f" {collision_advice(first.volume)}"
+        )
     if first.kind == "over_quota":
         what = f"{files} of {_title(first.written_by)} did not fit into its quota"
     elif all(each.lost_to == RECOVERY for each in conflicts):
         what = shrunk_text(files)
+    elif all(each.kind == "late" for each in conflicts):
+        what = f"the changes of {_title(first.written_by)} to {files} came too late to count"
     else:
-        pairs = ((each.written_by, each.lost_to) for each in conflicts)
-        titles = list(dict.fromkeys(_title(author) for pair in pairs for author in pair))
-        who = " and ".join(titles[:PATHS_NAMED])
-        who = who if len(titles) > 1 else f"several containers of {who}"
-        what = f"{who} changed {files} without seeing each other's changes"
-        if all(each.kind == "late" for each in conflicts):
-            what += ", and the commit that came late has replaced nothing"
-        else:
-            what += f", and the last one won ({live_text(first.volume)})"
+        what = f"{_title(first.lost_to)} replaced {files} of {_title(first.written_by)}"
     return f"in volume {first.volume}, {what}; {kept_text(first.volume)}"
 
 

@@ -268,6 +268,8 @@ class Allocation:
         self.container: Container | None = None
         self.stack = contextlib.AsyncExitStack()
         """What ``close`` undoes."""
+        self.uncommitted: list[str] = []
+        """What the last commits of its volumes have left out, once it is closed."""
         self.other_roots: list[RootFS] = []
         """Images that are mounted in its container besides its root."""
         self.adding_root = asyncio.Lock()
@@ -327,11 +329,6 @@ class Allocation:
     def has_exited(self) -> bool:
         """Whether it has had a container, whose processes have ended."""
         return self.container is not None and not self.container.is_running
-
-    def note_stop(self) -> None:
-        """Fence the commits of lasting work that is being stopped."""
-        if self._host.attachments is not None:
-            self._host.attachments.note_stop(self.id)
 
     def has_broken_mounts(self) -> bool:
         """Return whether its root or one of its volumes has lost hostd-fs for good."""
@@ -462,7 +459,7 @@ class Allocation:
         attachments = self._host.attachments
         if attachments is None or not (setup.secrets or setup.mounts):
             return Attached()
-        self.stack.push_async_callback(attachments.detach, self.id)
+        self.stack.push_async_callback(self._detach, attachments)
         return await attachments.attach(
             self.id,
             environment=setup.environment,
@@ -473,6 +470,9 @@ class Allocation:
             user=VolumeUser(VolumeAuthor.of(self.held), workload.notify),
             is_job=self.held.kind == "job",
         )
+
+    async def _detach(self, attachments: Attachments) -> None:
+        self.uncommitted += await attachments.detach(self.id)
 
     async def adopt(
         self,
@@ -514,7 +514,7 @@ class Allocation:
         if root is not None:
             self.stack.push_async_callback(host.fs.unmount_rootfs, root)
         if attachments is not None:
-            self.stack.push_async_callback(attachments.detach, self.id)
+            self.stack.push_async_callback(self._detach, attachments)
         return root
 
     def adopt_roots(self, names: Sequence[str]) -> None:

@@ -283,15 +283,6 @@ class Attachments:
         """Return whether an earlier daemon has made a container's mounts."""
         return self._held.get(container_id, _Held()).is_adopted
 
-    def note_stop(self, container_id: str) -> None:
-        """Fence a container that is being stopped, unless the leader has done that."""
-        held = self._held.get(container_id, _Held())
-        has_writable = any(not each.mount.read_only for each in held.volumes)
-        if has_writable and held.user.stop_record is None:
-            assert self._parts is not None
-            record = self._parts.writer.record_stop(container_id)
-            held.user.stop_record = asyncio.create_task(record)  # noqa: TID251 - commits await it
-
     def note_exiting(self, container_id: str) -> None:
         """Note that a function's container is being stopped, which does not take long."""
         self._held.get(container_id, _Held()).user.is_exiting = True
@@ -440,7 +431,7 @@ class Attachments:
         """After the container's end: commit its volumes, let go of everything. May be repeated.
 
         Returns:
-            A sentence for each volume whose changes a quota has refused. The owner is told.
+            A sentence for each volume with changes that are not committed. The owner is told.
         """
         held = self._held.pop(container_id, None)
         if held is None:
@@ -630,7 +621,7 @@ class Attachments:
     ) -> AttachedVolume:
         assert self._parts is not None
         name = f"{container_id}-v{len(held.volumes)}"
-        is_workspace = held.user.shows_conflicts = has_workspace_files(container_id)
+        is_workspace = has_workspace_files(container_id)
         follows = not (held.is_job and mount.read_only)
         make: Callable[..., AttachedVolume] = partial(
             AttachedVolume, follows=follows, host=self._view

@@ -20,7 +20,7 @@ from hostd.errors import ConflictError, QuotaExceededError
 from hostd.ids import ImageId
 from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
-from hostd.store.files import fences, volume_writers
+from hostd.store.files import fences
 from hostd.store.files.conflicts import CommitRecord, record_commit
 from hostd.store.files.retired_versions import RETAINED, prune, retire
 from hostd.store.files.storage_quotas import OF_VOLUME, StorageQuota, charge_commit
@@ -165,9 +165,8 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
         "SELECT 1 FROM live_volumes WHERE volume_id = ?", (command.volume_id,)
     ).fetchone():
         raise Reject(ConflictError(f"volume {command.volume_id} has become a live volume"))
-    if command.writer and not (command.record and command.record.is_late):
+    if command.writer:
         fences.require_unfenced(db, command.writer)
-        volume_writers.require_not_overtaken(db, command.volume_id, command.writer)
     _check_quotas(db, command)
     if command.writer:  # A client's bytes were counted when they were uploaded.
         charge_commit(db, command.volume_id, command.size_bytes - _used(db, command.volume_id))
@@ -199,7 +198,6 @@ def append_version(db: sqlite3.Connection, command: CommitVolume) -> int:
             command.at_us,
         ),
     )
-    volume_writers.note_commit(db, command.volume_id, command.writer, last[1])
     if last[3] and last[2] == command.writer:
         retire(db, command.volume_id, last[0], last[0], at_us=command.at_us)
     beyond = db.execute(

@@ -113,8 +113,7 @@ class TerminalNotices:
         own = [
             each
             for each in found
-            if each.at_us >= self._since_us
-            and row.owner in (each.written_by.owner, each.lost_to.owner)
+            if each.at_us >= self._since_us and row.owner == each.written_by.owner
         ]
         now_s = time.monotonic()
         self._told_at_s = {k: s for k, s in self._told_at_s.items() if now_s < s + REPEAT_AFTER_S}

@@ -8,9 +8,12 @@ import { Empty, Loaded } from "./page.js";
 import { Table } from "./table.js";
 
 /** @type {Record<string, string>} */
-const CAUSES = { replaced: "replaced by", deleted: "deleted by", late: "committed after a newer file of", over_quota: "over the quota" };
+const CAUSES = {
+  collided: "changed first by", not_deleted: "not deleted, because it was changed first by", undecided: "still being tried, but changed first by",
+  replaced: "replaced by", deleted: "deleted by", late: "written too late to count", over_quota: "over the quota",
+};
 const CRASH = /counts? as succeeded, but/;
-const COMMAND = /(hostctl volume conflicts [\w./@-]*[\w-])/;
+const COMMAND = /(hostctl volume conflicts [\w./@-]*[\w-](?: --get DIR)?)/;
 
 /** Shows what a job or a workspace has lost, and what a workspace's options lack. @param {{of: {warnings?: string[], notices?: string[]}}} props */
 export function Warnings({ of }) {
@@ -23,26 +26,26 @@ export function Warnings({ of }) {
 
 /** @param {any} who */
 function author({ owner, title, work_id }) {
-  const text = `${owner ? `${owner}'s ` : ""}${title || "an earlier writer"}`;
+  const text = `${owner ? `${owner}'s ` : ""}${title || "another writer"}`;
   return work_id.startsWith("fc-") ? html`<a href=${`/jobs/${work_id}`}>${text}</a>` : text;
 }
 
 /** Lists the kept copies. @param {{volume: api.ObjectInfo, shown: any}} props */
 export function Conflicts({ volume, shown }) {
   const [id, name] = [volume.id, typedName(volume)];
-  const file = (/** @type {any} */ each) => html`<a href=${`/api/v1/volumes/${id}/content?conflict=${each.id}&path=${encodeURIComponent(each.path)}`}
+  const file = (/** @type {any} */ each) => each.kind === "not_deleted" ? each.path : html`<a href=${`/api/v1/volumes/${id}/content?conflict=${each.id}&path=${encodeURIComponent(each.path)}`}
     download=${each.path.split("/").at(-1)} title=${`Download the lost copy of ${each.path}`}>${each.path}</a>`;
   const columns = [
     { name: "Lost copy", grow: true, by: (/** @type {any} */ each) => each.path, of: (/** @type {any} */ each) => (each.path ? file(each) : `${digits(each.files)} more files, which hostctl fetches`) },
     { name: "Size", right: true, by: (/** @type {any} */ each) => each.size_bytes, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
     { name: "Written by", of: (/** @type {any} */ each) => author(each.written_by) },
-    { name: "What happened", wide: true, of: (/** @type {any} */ each) => html`${CAUSES[each.kind]} ${each.kind === "over_quota" ? "" : author(each.lost_to)}` },
-    { name: "Kept until", wide: true, right: true, of: (/** @type {any} */ each) => moment(each.expires_at_us).slice(0, 16) },
+    { name: "What happened", wide: true, of: (/** @type {any} */ each) => html`${CAUSES[each.kind]} ${["over_quota", "late"].includes(each.kind) ? "" : author(each.lost_to)}` },
+    { name: "Kept until", wide: true, right: true, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 16) : "discarded") },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Discard" danger method="DELETE" path=${`/volumes/${id}/conflicts/${each.id}`} disabled=${lacks(volume, "own") && notYours(each.written_by.owner || volume.owner)}
       what=${`Discard the lost copy of ${each.path || "these files"}?`} consequence="It cannot be fetched afterwards." done="The copy is discarded" command=${`hostctl volume conflicts ${name} ${each.id} --discard`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`
     ${data.next_cursor ? html`<p class="muted">These are the newest ${digits(data.items.length)}. hostctl lists all of them.</p>` : null}
     <${Table} rows=${data.items} columns=${columns} name="conflicts" id=${(/** @type {any} */ each) => String(each.id)} />`
-    : html`<${Empty} title="No conflicts" command=${`hostctl volume conflicts ${name}`}>When two writers change a file without seeing each other's changes, the last one wins, and the other copy is kept here.<//>`)}<//>`;
+    : html`<${Empty} title="No conflicts" command=${`hostctl volume conflicts ${name}`}>When two writers change a file without seeing each other's changes, the first commit wins, and the other copy is kept here.<//>`)}<//>`;
 }

@@ -16,6 +16,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
+from dataclasses import replace as replace_fields
 from typing import Any
 
 import msgspec
@@ -157,8 +158,6 @@ class InteractiveAttempt(Attempt):
         """Let the attempt end; the first reason counts."""
         if self.ending is None:
             self.ending = Ending(returncode, reason, outcome, is_exit)
-            if not is_exit and outcome != "lost":  # The leader has fenced a lost attempt.
-                self.allocation.note_stop()
             self._has_ended.set()
             self.news.set()
             if self._starting is not None:
@@ -371,6 +370,10 @@ class InteractiveAttempt(Attempt):
             self._expect_client(None)
         ending = self.ending
         assert ending is not None, self.id
+        if uncommitted := self.allocation.uncommitted:
+            problem = "; ".join(filter(None, (problem, *uncommitted)))
+            if ending.outcome == "succeeded":
+                ending = self.ending = replace_fields(ending, returncode=1, outcome="failed")
         # A command that has failed is told from a container that has failed by its exit status.
         status = None if ending.outcome == "failed" and not ending.is_exit else ending.returncode
         reason = "; ".join(filter(None, (ending.reason, problem)))

@@ -19,9 +19,12 @@ from hostd.sdk.api.replies import VolumeAuthor, VolumeConflict
 from hostd.shared.file_names import as_spelled
 
 CAUSES = {
+    "collided": "{} changed it first",
+    "not_deleted": "not deleted: {} changed it first",
+    "undecided": "{} changed it first; its writer still tries",
     "replaced": "replaced by {}",
     "deleted": "deleted by {}",
-    "late": "committed after a newer file of {}",
+    "late": "written too late to count",
     "over_quota": "over the quota",
 }
 COLUMNS: ColumnsOf[VolumeConflict] = (
@@ -30,12 +33,16 @@ COLUMNS: ColumnsOf[VolumeConflict] = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     ("WRITTEN BY", lambda item: _author(item["written_by"])),
     ("WHAT HAPPENED", lambda item: CAUSES[item["kind"]].format(_author(item["lost_to"]))),
-    ("KEPT UNTIL", lambda item: moment(item["expires_at_us"]).partition(".")[0]),
+    ("KEPT UNTIL", lambda item: _kept_until(item["expires_at_us"])),
 )
 
 
+def _kept_until(expires_at_us: int | None) -> str:
+    return "discarded" if expires_at_us is None else moment(expires_at_us).partition(".")[0]
+
+
 def _author(author: VolumeAuthor) -> str:
-    title = author["title"] or "an earlier writer"
+    title = author["title"] or "another writer"
     return f"{author['owner']}'s {title}" if author["owner"] else title
 
 
@@ -59,11 +66,11 @@ def command(
     discard: bool,
     environment: str,
 ) -> None:
-    """List or fetch files that were lost to another writer.
+    """List or fetch the copies of files that are not committed.
 
-    When two writers change a file without seeing each other's changes, the last one wins. The
-    other copy is kept for 14 days, and so are the files that did not fit into a quota when their
-    container ended. Without an ID or a PATH, the command applies to all of them.
+    When two writers change a file without seeing each other's changes, the first commit wins. The
+    other copy is kept until you discard it. The files of work that was given up, and those that did
+    not fit into a quota, are kept for 14 days. Without an ID or a PATH, the command applies to all.
     """
     from hostd.sdk.volumes import Volume
 
@@ -71,10 +78,11 @@ def command(
     volume_id = volume.object_id
     found = list(_items(settings, volume_id))
     found = _chosen(found, chosen, name)
+    copies = [each for each in found if each["kind"] != "not_deleted"]
     if directory == "-":
-        _print_copy(settings, volume_id, found)
+        _print_copy(settings, volume_id, copies)
     elif directory is not None:
-        for each in found:
+        for each in copies:
             _download(settings, volume_id, each, os.path.join(directory, str(each["id"])))
     if discard:
         if found and is_terminal(sys.stdin) and not settings.yes:

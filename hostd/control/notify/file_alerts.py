@@ -105,7 +105,9 @@ class FileAlerts:
         groups = defaultdict[tuple[str, str, str, bool], list[VolumeConflict]](list)
         for each in found:
             is_refused = each.kind == "over_quota"
-            for party in [each.written_by] if is_refused else [each.written_by, each.lost_to]:
+            # Whoever has come first has lost nothing, and has done no harm.
+            has_replaced = each.kind in ("replaced", "deleted")
+            for party in [each.written_by, each.lost_to] if has_replaced else [each.written_by]:
                 # The containers of a function come and go, and count as one.
                 work = party.title if party.work_id == party.container_id else party.work_id
                 groups[party.owner, work, each.volume_id, is_refused].append(each)

@@ -1,32 +1,52 @@
 """Merges a writer's changes with what others have committed since it looked. Pure.
 
 Three trees take part: what the writer has *seen*, its *own* changes to that as a layer, and the
-*newest* version. The last writer of a file wins, and two files are never joined. A deleted
-directory takes along only what the writer has seen in it.
+*newest* version. The first commit of a file wins: a change *collides*, and is left out, if the
+newest version has other content there than the writer has seen. Two files are never joined. A
+deleted directory takes along only what the writer has seen in it.
+
+The exceptions are those that programs which share a disk rely on: symbolic links, caches, equal new
+files, and files that were merely opened.
 """
 
 from __future__ import annotations
 
 import stat
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from blake3 import blake3
+
+from hostd.fs.saving.small_files import JOURNALS
 from hostd.fs.tree import Node, Tree, facts_of, whiteout
 from hostd.model.conflicts import ConflictKind
 
+CACHE_NAMES: Final = (b"__pycache__", b".cache")
+CACHE_TAG: Final = b"CACHEDIR.TAG"
+_TEMPORARY_ENDINGS: Final = (b"lock", b"lck", b"pid", b"incomplete", b"part", b"partial", b"tmp")
+_SHARED_MEMORY: Final = b"-shm"
+"""SQLite rebuilds the file with this ending from the log of its database."""
+
 
 class Loss(NamedTuple):
-    """A file that the merged version lacks, although nobody who had seen it has changed it."""
+    """A file that is kept outside the volume. A whiteout stands for a deletion that was refused."""
 
     kind: ConflictKind
     path: bytes
     node: Node
     other_mtime_ns: int
     """The time of the other writer's file, by which that writer is found."""
-    seen: Node | None = None
-    """What the committing writer had at this path before its change."""
+
+
+class Collision(NamedTuple):
+    """A change that a merge has left out."""
+
+    path: bytes
+    own: Node
+    seen: Node | None
+    other_mtime_ns: int
 
 
 def content_key(node: Node | None) -> object:
@@ -103,65 +123,89 @@ def shrunk_files(before: Tree, layer: Node) -> list[tuple[bytes, Node]]:
     return found
 
 
+def write_key(path: bytes, node: Node) -> bytes:
+    """Return eight bytes that stand for one write of a file, or for its deletion."""
+    facts = None if node.is_whiteout else (node.mtime_ns, content_key(node))
+    return blake3(repr((path, facts)).encode()).digest(8)
+
+
+def changes_in(layer: Node, path: bytes = b"") -> Iterator[tuple[bytes, Node]]:
+    """Yield the files and the whiteouts of a layer, with their paths."""
+    if layer.is_dir:
+        for name, child in layer.children.items():
+            yield from changes_in(child, path + b"/" + name)
+    else:
+        yield path, layer
+
+
+class _Place(NamedTuple):
+    path: bytes
+    is_cache: bool
+
+    def child(self, name: bytes) -> _Place:
+        return _Place(self.path + b"/" + name, self.is_cache)
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the name is that of a lock, or of a file that is about to get its real name."""
+        return self.path.rpartition(b"/")[2].rpartition(b".")[2].lower() in _TEMPORARY_ENDINGS
+
+
 @dataclass
 class Merge:
-    """An edit of a volume's newest version, which also records what that edit has cost."""
+    """An edit of a volume's newest version, which also records what it has left out."""
 
     own: Node
     """The result of ``own_changes``."""
     seen: Node
-    written_at_ns: int | None = None
-    """The time of changes that are committed late. They replace nothing that is newer."""
-    trusts_times: bool = True
-    """A new time shows a write, even of the same content. That does not hold in an overlay with
-    ``metacopy``, where merely opening a file for writing can change its time."""
-    is_late: bool = False
-    """The changes yield to all that the writer has not seen, whatever the files' times say."""
-    at_stop: Tree | None = None
-    """The volume when the writer was ordered to stop. Late changes yield only to what differs."""
-    losses: list[Loss] = field(default_factory=list)
+    offered: Collection[bytes] = frozenset()
+    """The ``write_key`` of each change that earlier commits of the writer may have made unknown to
+    it, because their answers were lost. Such a change is no other writer's."""
+    is_cache: bool = False
+    """The whole volume is mounted as a cache."""
+    collisions: list[Collision] = field(default_factory=list)
     spared: list[bytes] = field(default_factory=list)
-    """The paths of others' files that have stayed in a deleted directory."""
+    """The paths of others' new files that have stayed in a deleted directory."""
 
     def __call__(self, newest: Tree) -> Node:
         """Return the layer to put over the newest version. Each call starts afresh."""
-        self.losses, self.spared = [], []
-        return self._directory(self.own, self.seen, newest.root, b"") or self.own
+        self.collisions, self.spared = [], []
+        top = _Place(b"", self.is_cache)
+        return self._directory(self.own, self.seen, newest.root, top) or self.own
 
-    def _entry(self, own: Node, seen: Node | None, newest: Node | None, path: bytes) -> Node | None:
-        if own.is_dir and (newest is None or newest.is_dir):
-            return self._directory(own, seen, newest, path)
-        if own.is_whiteout and (newest is None or seen is None or newest.is_dir or seen.is_dir):
-            return newest and self._removal(seen, newest, path)
-        has_same_content = not own.is_dir and content_key(own) == content_key(seen)
-        is_unwritten = has_same_content and (not self.trusts_times or _is_same_write(own, seen))
-        if is_unwritten and not _is_same_write(seen, newest):
-            return None  # Only its attributes have changed, and those of an outdated file.
-        if has_same_content and own.size and newest and content_key(newest) != content_key(own):
-            # A program that opens a file for writing may write the same bytes back, as HDF5 does.
-            if own.mtime_ns > newest.mtime_ns:
-                self.losses.append(Loss("late", path, own, newest.mtime_ns))
-            return None
-        if newest is not None and own.is_dir:
-            layer = self._directory(own, seen, None, path)
-            return layer and self._replacement(layer, seen, newest, path)
-        if newest is None and seen is not None and not seen.is_dir and self._yields(None, path):
-            self.losses.append(Loss("late", path, own, 0))  # Another writer has deleted it.
-            return None
-        return own if newest is None else self._replacement(own, seen, newest, path)
+    def losses(self, *, is_decided: bool) -> list[Loss]:
+        """Return the files to keep of the collisions. A deletion counts only once it is decided."""
+        kind: ConflictKind = "collided" if is_decided else "undecided"
+        found: list[Loss] = []
+        for path, own, _, other_ns in self.collisions:
+            files = [Loss(kind, *each, other_ns) for each in files_in(own, path)]
+            found += files or [Loss("not_deleted", path, whiteout(), other_ns)] * is_decided
+        return found
+
+    def _entry(self, own: Node, seen: Node | None, newest: Node | None, at: _Place) -> Node | None:
+        if own.is_whiteout:
+            return newest and self._removal(seen, newest, at)
+        if not own.is_dir:
+            return self._file(own, seen, newest, at)
+        if newest is None or newest.is_dir:
+            return self._directory(own, seen, newest, at)
+        layer = self._directory(own, seen, None, at)
+        if layer is None or self._is_known(newest, seen, at.path):
+            return layer
+        if not at.is_cache:
+            self._collide(layer, seen, newest, at)
+        return None
 
     def _directory(
-        self, own: Node, seen: Node | None, newest: Node | None, path: bytes
+        self, own: Node, seen: Node | None, newest: Node | None, at: _Place
     ) -> Node | None:
         before, now = seen.children if seen else {}, newest.children if newest else {}
-        children = {}
+        at, children = _inside(at, own, seen, newest), {}
         for name, node in own.children.items():
-            there, inner = now.get(name), path + b"/" + name
-            if own.opaque and node.is_whiteout:
-                merged = there and self._removal(before.get(name), there, inner)
-            else:
-                merged = self._entry(node, before.get(name), there, inner)
-            if merged is not None:
+            old, inner = before.get(name), at.child(name)
+            if not at.is_cache and (other := self._database_part(inner, node, before, now)):
+                self._collide(node, old, other, inner)
+            elif (merged := self._entry(node, old, now.get(name), inner)) is not None:
                 children[name] = merged
         if seen is not None and seen.is_dir:
             if newest is None and not children:
@@ -171,63 +215,127 @@ class Merge:
                 return newest.replace(children=children, mtime_ns=mtime_ns)
         return own.replace(children=children, opaque=False)
 
-    def _removal(self, seen: Node | None, newest: Node, path: bytes) -> Node | None:
-        """Return the layer that deletes a directory as far as the writer has seen it."""
-        if seen is None or not (seen.is_dir and newest.is_dir):
-            if _is_same_write(seen, newest):
-                return whiteout()
-            self.spared += (each for each, _ in files_in(newest, path))
-            return None
-        before = dict(seen.children.items())
-        found = {
-            name: self._removal(before.get(name), node, path + b"/" + name)
-            for name, node in newest.children.items()
-        }
-        if all(each is not None and each.is_whiteout for each in found.values()):
-            return whiteout()
-        return newest.replace(children={name: each for name, each in found.items() if each})
+    def _database_part(
+        self, at: _Place, own: Node, before: dict[bytes, Node], now: dict[bytes, Node]
+    ) -> Node | None:
+        """Return another writer's newer part of the SQLite database to which a change belongs.
 
-    def _replacement(self, own: Node, seen: Node | None, newest: Node, path: bytes) -> Node | None:
-        """Put a change in the place of what the newest version has, and record who loses by it."""
-        yields = self._yields(newest, path)
-        unseen = [
-            (path + inner, node)
-            for inner, node in files_in(newest)
-            if self._is_unseen(node, seen and Tree(seen).lookup(inner), yields=yields)
-        ]
-        # Two writers that create equal files lose nothing. Two that change a file alike may have
-        # counted from the same number.
-        is_equal = content_key(own) == content_key(newest)
-        if unseen and is_equal and yields:
-            return None  # The file stays the other writer's, so the next late commit yields too.
-        if not unseen or (
-            is_equal and (seen is None or not own.size or _is_same_write(own, newest))
-        ):
+        One writer's journal beside another writer's database would corrupt that database.
+        """
+        above, _, name = at.path.rpartition(b"/")
+        is_journal, old = name.endswith(JOURNALS), before.get(name)
+        if own.is_dir or (old is None and not is_journal) or content_key(own) == content_key(old):
+            return None
+        if not (own.size or (old is not None and old.size)):
+            return None
+        database = name.rpartition(b"-")[0] if is_journal else name
+        for part in (database, *(database + each for each in JOURNALS)):
+            node = None if part == name else now.get(part)
+            if (
+                node
+                and node.size
+                and not self._is_known(node, before.get(part), above + b"/" + part)
+            ):
+                return node
+        return None
+
+    def _file(self, own: Node, seen: Node | None, newest: Node | None, at: _Place) -> Node | None:
+        if self._is_known(newest, seen, at.path):
             return own
-        latest_ns = max(node.mtime_ns for _, node in unseen)
-        if yields or (self.written_at_ns is not None and latest_ns > self.written_at_ns):
-            self.losses += (Loss("late", *each, latest_ns) for each in files_in(own, path))
+        if content_key(own) == content_key(seen) and not _is_rewritten(own, seen, newest, at):
             return None
-        kind: ConflictKind = "deleted" if own.is_whiteout else "replaced"
-        self.losses += (Loss(kind, at, node, node.mtime_ns, seen) for at, node in unseen)
-        return own
-
-    def _yields(self, newest: Node | None, path: bytes) -> bool:
-        """Return whether a late change must give way to what the newest version has at a path."""
-        if not self.is_late or self.at_stop is None:
-            return self.is_late
+        is_link = stat.S_ISLNK(own.mode) and (newest is None or stat.S_ISLNK(newest.mode))
+        is_exempt = at.is_cache or is_link or at.path.endswith(_SHARED_MEMORY)
+        was_empty = seen is None or _is_empty(seen)
         if newest is None:
-            return self.at_stop.lookup(path) is not None
-        files = files_in(newest, path)
-        return any(not _is_same_write(node, self.at_stop.lookup(at)) for at, node in files)
+            if is_exempt or was_empty or at.is_temporary:
+                return own
+        elif is_exempt:
+            return own if own.mtime_ns >= newest.mtime_ns and not newest.is_dir else None
+        elif was_empty or at.is_temporary:
+            # A lock file is created or truncated by whoever opens it, which says nothing.
+            if _is_empty(newest):
+                return own
+            if _is_empty(own) and not newest.is_dir:
+                return None
+            # Two writers that change a file alike may have counted from the same number.
+            if seen is None and content_key(own) == content_key(newest):
+                return None
+        self._collide(own, seen, newest, at)
+        return None
 
-    def _is_unseen(self, newest: Node, seen: Node | None, *, yields: bool) -> bool:
-        if yields and self.trusts_times:
-            return not _is_same_write(newest, seen)
-        return content_key(newest) != content_key(seen)
+    def _removal(self, seen: Node | None, newest: Node, at: _Place) -> Node | None:
+        """Return the layer that deletes a file or directory as far as the writer has seen it."""
+        if seen is not None and seen.is_dir and newest.is_dir:
+            at, before = _inside(at, seen, newest), dict(seen.children.items())
+            found = {
+                name: self._removal(before.get(name), node, at.child(name))
+                for name, node in newest.children.items()
+            }
+            if all(each is not None and each.is_whiteout for each in found.values()):
+                return whiteout()
+            return newest.replace(children={name: each for name, each in found.items() if each})
+        if not newest.is_dir and self._is_known(newest, seen, at.path):
+            return whiteout()
+        if seen is None or seen.is_dir or newest.is_dir:
+            self.spared += (each for each, _ in files_in(newest, at.path) if not at.is_cache)
+            return None
+        is_link = stat.S_ISLNK(seen.mode) and stat.S_ISLNK(newest.mode)
+        is_scratch = at.is_temporary or _is_empty(seen) or at.path.endswith(_SHARED_MEMORY)
+        if not (at.is_cache or is_link or is_scratch):
+            self._collide(whiteout(), seen, newest, at)
+        return None
 
+    def _is_known(self, newest: Node | None, seen: Node | None, path: bytes) -> bool:
+        """Return whether all that the newest version has at a path is seen, or the writer's own."""
+        if newest is None:
+            return seen is None or seen.is_dir or self._has_offered_deletion(path)
+        if newest.is_dir:
+            before = seen.children if seen else {}
+            return all(
+                self._is_known(node, before.get(name), path + b"/" + name)
+                for name, node in newest.children.items()
+            )
+        if content_key(newest) == content_key(seen):
+            return True
+        return bool(self.offered) and write_key(path, newest) in self.offered
 
-def _is_same_write(one: Node | None, other: Node | None) -> bool:
-    if one is None or other is None:
+    def _has_offered_deletion(self, path: bytes) -> bool:
+        while path and self.offered:
+            if write_key(path, whiteout()) in self.offered:
+                return True
+            path = path.rpartition(b"/")[0]
         return False
-    return one.mtime_ns == other.mtime_ns and content_key(one) == content_key(other)
+
+    def _collide(self, own: Node, seen: Node | None, newest: Node | None, at: _Place) -> None:
+        times = () if newest is None else (node.mtime_ns for _, node in files_in(newest))
+        self.collisions.append(Collision(at.path, own, seen, max(times, default=0)))
+
+
+def _inside(at: _Place, *directories: Node | None) -> _Place:
+    """Return the place of a directory, with whether its files belong to a cache."""
+    is_cache = (
+        at.is_cache
+        or at.path.rpartition(b"/")[2] in CACHE_NAMES
+        or any(
+            (tag := each.children.get(CACHE_TAG)) is not None and not tag.is_whiteout
+            for each in directories
+            if each is not None
+        )
+    )
+    return _Place(at.path, is_cache)
+
+
+def _is_empty(node: Node) -> bool:
+    return stat.S_ISREG(node.mode) and not node.size
+
+
+def _is_rewritten(own: Node, seen: Node | None, newest: Node | None, at: _Place) -> bool:
+    """Return whether a file whose content is as the writer has seen it counts as written.
+
+    A small one does, such as a status that is set back, unless the other writer came later. A large
+    one gets a new time when a program merely opens it for writing, from the overlay or from HDF5.
+    """
+    if seen is None or own.digest is not None or own.mtime_ns == seen.mtime_ns:
+        return False
+    return newest is None or (own.mtime_ns > newest.mtime_ns and not at.is_temporary)

@@ -74,7 +74,7 @@ class DeferredCommit(Source):
             seen = await asyncio.to_thread(_older_part, newest.root, commit.at_ns)
             changes = await asyncio.to_thread(own_changes, seen, own)
             own = changes or seen.replace(children={})
-        await commit_late(writer, commit.volume_id, Merge(own, seen, commit.at_ns), self._author)
+        await commit_late(writer, commit.volume_id, Merge(own, seen), self._author)
 
     async def release(self) -> None:
         """Delete the file."""

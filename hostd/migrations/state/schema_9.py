@@ -10,7 +10,7 @@ import sqlite3
 from typing import Final
 
 from hostd.migrations.sql import run_script
-from hostd.migrations.state import grants, job_calls, members, rented_work
+from hostd.migrations.state import collisions, grants, job_calls, members, rented_work
 
 _EXTEND_META: Final = """
 ALTER TABLE meta ADD COLUMN migrated_at INTEGER NOT NULL DEFAULT 0;
@@ -98,3 +98,4 @@ def migrate(db: sqlite3.Connection) -> None:
     db.execute(_END_SANDBOXES_WITHOUT_ATTEMPTS)
     grants.migrate(db)
     rented_work.migrate(db)
+    collisions.migrate(db)

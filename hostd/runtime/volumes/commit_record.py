@@ -33,25 +33,21 @@ def written_paths(layer: Node, before: Tree) -> tuple[WrittenPath, ...]:
             old = None if node.is_dir else before.lookup(path)
             is_unchanged = old is not None and old.size and content_key(old) == content_key(node)
             unchanged_since_ns = old.mtime_ns if old is not None and is_unchanged else None
-            found.append(
-                WrittenPath(_stored_path(path), min(times), max(times), unchanged_since_ns)
-            )
+            found.append(WrittenPath(stored_path(path), min(times), max(times), unchanged_since_ns))
     return tuple(found)
 
 
 def lost_files(losses: Sequence[Loss]) -> tuple[LostFile, ...]:
     """Return a row for each of the first losses, and one for all others."""
     rows, room_bytes = [], LOST_PATH_BYTES_MAX
-    for kind, path, node, other_ns, seen in losses[:LOST_MAX]:
+    for kind, path, node, other_ns in losses[:LOST_MAX]:
         if (room_bytes := room_bytes - len(path)) < 0:
             break
-        replaces = None if seen is None else (seen.size, seen.mtime_ns)
-        rows.append(
-            LostFile(kind, _stored_path(path), 1, node.size, node.mtime_ns, other_ns, replaces)
-        )
+        rows.append(LostFile(kind, stored_path(path), 1, node.size, node.mtime_ns, other_ns))
     if rest := losses[len(rows) :]:
         size_bytes = sum(each.node.size for each in rest)
-        rows.append(LostFile(rest[0].kind, "", len(rest), size_bytes, 0, rest[0].other_mtime_ns))
+        first = next((each for each in rest if not each.node.is_whiteout), rest[0])
+        rows.append(LostFile(first.kind, "", len(rest), size_bytes, 0, first.other_mtime_ns))
     return tuple(rows)
 
 
@@ -63,6 +59,6 @@ def save_lost(images: ImageStore, losses: Sequence[Loss]) -> ImageId:
     return save_with_pieces(images, merge_layer(Tree(), Tree(layer)), ImageConfig())
 
 
-def _stored_path(path: bytes) -> str:
+def stored_path(path: bytes) -> str:
     """Return a relative path in UTF-8, by which a client can ask for the file."""
     return spell(path[1:])

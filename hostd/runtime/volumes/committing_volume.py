@@ -4,6 +4,9 @@
     bound to ``path`` in the container
 
 A commit reads the writable layer and merges what is new in it into the newest version.
+A file
+that another writer has changed first collides. Background commits keep it and try it again, and
+``commit`` and the container's end *decide*: the copy stays a conflict, and the work fails.
 ``attached_volume.py`` adds how the container gets to see what others have committed.
 
 What was committed of a writable layer is noted beside it. So the next daemon commits only what is
@@ -25,6 +28,7 @@ from typing import TYPE_CHECKING, Final
 from hostd.clock import Clock, scaled
 from hostd.errors import (
     BlobError,
+    ConflictError,
     ContainerStartError,
     Error,
     NotFoundError,
@@ -32,7 +36,7 @@ from hostd.errors import (
 )
 from hostd.fs.ownership import Owner
 from hostd.fs.saving.layer_record import LayerRecord
-from hostd.fs.saving.merging import Merge, files_in, shrunk_files
+from hostd.fs.saving.merging import CACHE_NAMES, Collision, files_in, shrunk_files
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
@@ -49,7 +53,8 @@ from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.live_mount import LiveMount
 from hostd.runtime.volumes.notices import VolumeNotices, VolumeUser
 from hostd.runtime.volumes.volume_overlay import Reading, VolumeOverlay
-from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.runtime.volumes.volumes import VolumeWriter, undecided_keys
+from hostd.store.files.conflicts import CommitRecord
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore, Node, RootFS
@@ -94,10 +99,10 @@ class CommittingVolume:
         self._notices = VolumeNotices(user, mount.volume_id)
         self._uncommitted: list[Node] = []
         """The changes of the last commit, if it has failed."""
-        self._may_repeat = False
-        """The last commit may have been made although it is not noted."""
-        self._is_in_doubt = False
-        """A commit has got no answer, and none has succeeded since."""
+        self._kept: frozenset[bytes] | None = frozenset()
+        """The ``undecided_keys`` of the copies that the state keeps, or None if that is unknown."""
+        self._failures: list[ConflictError] = []
+        """The changes that were decided against, and that have not failed any work yet."""
         self._is_closing = False
         self._reading_due_at = 0.0
         self._name = name
@@ -122,6 +127,11 @@ class CommittingVolume:
     def author(self) -> VolumeAuthor:
         """Return whose the container is."""
         return self._user.author
+
+    @property
+    def has_undecided(self) -> bool:
+        """Whether ``commit`` has collisions to decide, even if nothing has been written since."""
+        return bool(self._failures) or any(each.committed.undecided for each in self._overlays)
 
     @property
     def is_exiting(self) -> bool:
@@ -162,7 +172,7 @@ class CommittingVolume:
                 self._overlays.append(await self._overlay(root, image, committed))
                 with suppress(Error, OSError):  # The daemon may have died before it was recorded.
                     await self._record(self._overlays[-1])
-        self._may_repeat = True
+        self._kept = None
         self._committed_at_s = 0.0
         return bool(self._overlays)
 
@@ -197,6 +207,11 @@ class CommittingVolume:
         await self._on_mounted(overlay)
         return overlay
 
+    @property
+    def _is_cache(self) -> bool:
+        names = os.fsencode(f"{self.mount.path}/{self.mount.sub_path}").split(b"/")
+        return any(each in CACHE_NAMES for each in names)
+
     def _origin(self, overlay: VolumeOverlay) -> VolumeOrigin:
         author = self._user.author
         subject = SaveSubject(
@@ -211,7 +226,7 @@ class CommittingVolume:
             subject=subject,
             images=(overlay.image,),
             account=self._owner,
-            trusts_times=not self.follows,
+            is_cache=self._is_cache,
         )
 
     async def _record(self, overlay: VolumeOverlay) -> None:
@@ -274,11 +289,12 @@ class CommittingVolume:
         Raises:
             ConflictError: with the field ``is_collision``, if another writer has changed a file
                 first. All other files are committed, and this container's copy is kept as a
-                conflict. Later commits do not fail for that copy again.
+                conflict. Later commits do not fail for that copy again. With the field
+                ``is_given_up``, the work was given up, and all its changes are kept in that way.
             NotFoundError: the volume was deleted.
             StorageFullError, QuotaExceededError: no space is left.
         """
-        return await self._alone(partial(self._commit, is_draft=is_automatic, is_awaited=True))
+        return await self._alone(partial(self._commit, is_automatic=is_automatic))
 
     def commit_since(self, written_at_s: float) -> None:
         """Begin a draft for which another container waits, unless a later commit has been made."""
@@ -312,9 +328,7 @@ class CommittingVolume:
             log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
             if self._overlays and not isinstance(error, QuotaExceededError):
                 self._parts.pending.note_failed(self._origin(self._overlays[0]).subject, error)
-            if isinstance(error, NO_LEADER):
-                self._is_in_doubt = True
-            else:
+            if not isinstance(error, NO_LEADER):
                 self._notices.failed(error, await self._uncommitted_paths())
             return problem_of(error)
         return ""
@@ -328,30 +342,43 @@ class CommittingVolume:
                 if reading is not None and reading.own is not None:
                     self._uncommitted = [reading.own]
                     await self._look_up_volume()
-                    await writer.check_quota(
-                        self.mount.volume_id, Merge(reading.own, reading.seen.root)
-                    )
+                    merge = reading.merge(is_cache=self._is_cache)
+                    await writer.check_quota(self.mount.volume_id, merge)
         finally:
             self.due_at = _after_pause(started)
         if is_due or time.monotonic() >= self._reading_due_at:
             await self._commit(is_draft=True)
 
-    async def _commit(self, *, is_draft: bool = False, is_awaited: bool = False) -> int:
+    async def _commit(
+        self, *, is_draft: bool = False, is_awaited: bool = False, is_automatic: bool = False
+    ) -> int:
+        """Commit all overlays. A draft decides no collision; see ``commit`` for the others."""
         version, self._uncommitted = self._seen, []
         began_s, is_background = time.monotonic(), is_draft and not is_awaited
         if not self.mount.read_only:
             for overlay in self._overlays:
                 version = await self._commit_overlay(
-                    overlay, is_draft=is_draft, is_background=is_background
+                    overlay,
+                    is_draft=is_draft,
+                    is_background=is_background,
+                    is_automatic=is_automatic,
                 )
         if not is_background:  # Such a commit may leave a file for the next one.
             self._committed_at_s = began_s
+        if self._failures and not is_draft:
+            failures, self._failures = self._failures, []
+            raise ConflictError("; ".join(each.text for each in failures), **failures[-1].fields)
         return version
 
     async def _commit_overlay(
-        self, overlay: VolumeOverlay, *, is_draft: bool, is_background: bool = False
+        self,
+        overlay: VolumeOverlay,
+        *,
+        is_draft: bool,
+        is_background: bool = False,
+        is_automatic: bool = False,
     ) -> int:
-        writer, started = self._parts.writer, time.monotonic()
+        started = time.monotonic()
         try:
             reading = await self._read(
                 overlay, is_background=is_background, allows_partial=is_draft or self._is_closing
@@ -368,41 +395,63 @@ class CommittingVolume:
         # Each of these may lead to a notice, which needs the volume's name.
         if has_changes or overlay.reader.changing or not overlay.reader.is_complete:
             await self._look_up_volume()
+        undecided: Sequence[Collision] = ()
         if reading is not None and reading.own is not None:
-            merge = Merge(reading.own, reading.seen.root, trusts_times=not self.follows)
-            if (stop := self._user.stop_record) is not None and not await asyncio.shield(stop):
-                # Whatever the container has not seen may be newer than the order.
-                merge.is_late, merge.at_stop = True, reading.seen
             self._uncommitted = [reading.own]
-            # The container may have been killed while it rewrote a checkpoint.
-            may_be_torn = self._is_closing and bool(
-                await asyncio.to_thread(shrunk_files, reading.seen, reading.own)
+            version, seen, undecided = await self._merge(
+                reading, seen, decides=not is_draft, is_draft=is_draft or is_automatic
             )
-            may_repeat, self._may_repeat = self._may_repeat, True
-            done = await writer.change(
-                self.mount.volume_id,
-                merge,
-                author=self._user.author,
-                is_draft=is_draft,
-                may_repeat=may_repeat,
-                keeps_previous=may_be_torn,
-            )
-            self._uncommitted, self._may_repeat = [], False
-            self._is_in_doubt = False
-            version, seen = done.version, done.version if done.base == seen else -1
-            if merge.is_late:
-                seen = -1
+            self._uncommitted = []
             self._on_committed(overlay, reading.own)
-            if not may_repeat:  # Only the state can tell whose they are.
-                self._notices.merged(merge)
+        elif overlay.committed.undecided:  # The container has taken those changes back.
+            await self._parts.writer.drop_undecided(self.mount.volume_id, self._user.author)
+            self._kept = frozenset()
         # The last reading has not synced the layer. After a power cut, a note of this commit would
         # make torn files look like newer changes.
         if not (overlay.reader.is_last and overlay.reader.is_complete):
-            await asyncio.to_thread(overlay.confirm, reading, seen)
+            await asyncio.to_thread(overlay.confirm, reading, seen, undecided)
         overlay.reader.check_complete()
         self._parts.pending.note_saved(overlay.root.name)
-        self._notices.committed(overlay.reader.changing, is_draft=is_draft)
+        self._notices.committed(overlay.reader.changing, is_draft=is_draft or is_automatic)
         return version
+
+    async def _merge(
+        self, reading: Reading, seen: int, *, decides: bool, is_draft: bool
+    ) -> tuple[int, int, Sequence[Collision]]:
+        """Commit changes. Return the newest version, the container's, and what to try again."""
+        writer, volume_id, author = self._parts.writer, self.mount.volume_id, self._user.author
+        merge = reading.merge(is_cache=self._is_cache)
+        # The container may have been killed while it rewrote a checkpoint.
+        may_be_torn = self._is_closing and bool(
+            await asyncio.to_thread(shrunk_files, reading.seen, merge.own)
+        )
+        record = CommitRecord(author=author, keeps_previous=may_be_torn, is_last=self._is_closing)
+        kept, self._kept = self._kept, None
+        try:
+            done = await writer.merge(
+                volume_id, merge, record, is_draft=is_draft, decides=decides, kept=kept
+            )
+        except ConflictError as error:
+            if not (decides and error.fields.get("is_given_up")):
+                raise
+            await writer.keep_given_up(volume_id, merge.own, author)
+            text = self._notices.given_up(await self._uncommitted_paths())
+            self._failures.append(ConflictError(text, is_given_up=True))
+            return -1, -1, ()
+        self._kept = frozenset() if decides else undecided_keys(merge)
+        self._notices.spared(merge.spared)
+        paths = [each.path for each in merge.collisions]
+        lasting = self._notices.lasting(() if decides else paths)
+        if lasting or (decides and paths):
+            losses = merge.losses(is_decided=decides)
+            winners = await writer.winners(volume_id, author.container_id, losses)
+            if decides:
+                text = self._notices.collided(paths, winners)
+                self._failures.append(ConflictError(text, is_collision=True))
+            else:
+                self._notices.undecided(lasting, winners)
+        is_exact = done.base == seen and not paths
+        return done.version, done.version if is_exact else -1, () if decides else merge.collisions
 
     async def _read(self, overlay: VolumeOverlay, **options: bool) -> Reading | None:
         """Call ``overlay.read``, also if this host has lost the version below the overlay.
@@ -434,7 +483,7 @@ class CommittingVolume:
         """Make the last commit after the container's end. If it fails, the host keeps trying.
 
         Returns:
-            A sentence for each layer that a quota has refused.
+            A sentence for each layer with changes that have collided, or that a quota has refused.
         """
         self._is_closing = True
         refusals: list[str] = []
@@ -448,7 +497,8 @@ class CommittingVolume:
                 del self._overlays[0]
                 if is_saved:
                     await self._discard(overlay)
-        return refusals
+            failures, self._failures = self._failures, []
+        return [*(each.text for each in failures), *refusals]
 
     async def _finish(self, overlay: VolumeOverlay, refusals: list[str]) -> bool:
         """Return whether a layer is dealt with. Otherwise ``PendingSaves`` has taken it over."""
@@ -457,8 +507,6 @@ class CommittingVolume:
             parts.fs, parts.images, parts.writer, overlay.root, self._origin(overlay)
         )
         source.overlay = overlay
-        if self._is_in_doubt:  # Its own earlier commit must not count as another writer's.
-            source.written_at_ns = parts.clock.wall_us() * 1000
         state = await parts.pending.finish(source, partial(self._commit_at_last, overlay, refusals))
         if state is not None:
             self._notices.delayed(state)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from hostd.errors import Error, QuotaExceededError
-from hostd.fs.saving.merging import Merge
-from hostd.model.conflicts import VolumeAuthor, files_text, kept_text, live_text, path_text
+from hostd.model.conflicts import VolumeAuthor, collision_advice, files_text, kept_text, path_text
 from hostd.model.saves import SaveState
 from hostd.store import ObjectRow
 
@@ -23,12 +21,8 @@ class VolumeUser:
 
     author: VolumeAuthor
     notify: Callable[[str], None] = lambda _: None
-    shows_conflicts: bool = False
-    """The work reads its conflicts from the state, and needs no notice of them."""
     is_exiting: bool = False
     """It is a function's container that is being stopped, and may be running its exit hooks."""
-    stop_record: asyncio.Task[bool] | None = None
-    """This host is stopping the work. The task returns whether the state has fenced it in time."""
 
 
 class VolumeNotices:
@@ -40,37 +34,47 @@ class VolumeNotices:
         self._told: set[str] = set()
         self._failure: type[Exception] | None = None
         self._changing: Collection[bytes] = ()
+        self._undecided: Collection[bytes] = ()
 
     @property
     def _name(self) -> str:
         return (self.volume and self.volume.name) or self._volume_id
 
-    def merged(self, merge: Merge) -> None:
-        """Tell what a commit has replaced, and what it has spared."""
-        yielded = [each.path for each in merge.losses if each.kind == "late"]
-        replaced = [each.path for each in merge.losses if each.kind != "late"]
-        if yielded and merge.is_late:
-            why = "was given up" if merge.at_stop is None else "was ordered to stop"
-            self.tell(
-                f"this work {why}, so {self._changes(yielded)}"
-                f" have not replaced another writer's; {kept_text(self._name)}"
-            )
-        elif yielded:
-            self.tell(
-                f"this work has saved {self._files(yielded)} unchanged, so the newer content of"
-                f" another writer stays; {kept_text(self._name)}"
-            )
-        if replaced and not self._user.shows_conflicts:
-            self.tell(
-                f"another writer had changed {self._files(replaced)}"
-                f" meanwhile, and this one's changes have replaced that; {kept_text(self._name)};"
-                f" {live_text(self._name)}"
-            )
-        if merge.spared:
+    def spared(self, paths: Sequence[bytes]) -> None:
+        """Tell which files of others a deletion has left in place."""
+        if paths:
             self.tell(
                 "a directory that was deleted or moved here stays in place with"
-                f" {self._files(merge.spared)}, which another writer had put there meanwhile"
+                f" {self._files(paths)}, which another writer had put there meanwhile"
             )
+
+    def lasting(self, undecided: Collection[bytes]) -> list[bytes]:
+        """Return the paths that have collided in the commit before too. Others may yet pass."""
+        lasting = [path for path in undecided if path in self._undecided]
+        self._undecided = set(undecided)
+        return lasting
+
+    def undecided(self, paths: Sequence[bytes], winners: str) -> None:
+        """Tell of collisions that will be decided unless their files go."""
+        self.tell(
+            f"{winners} changed {self._files(paths)} first, so the changes that were made there"
+            " in this container cannot be committed, and will count as a failure unless they are"
+            f" moved to another name; {collision_advice(self._name)}"
+        )
+
+    def collided(self, paths: Sequence[bytes], winners: str) -> str:
+        """Return why work fails whose changes have collided."""
+        return (
+            f"{self._changes(paths)} in volume {self._name} are not committed, because {winners}"
+            f" made a change there first; {collision_advice(self._name)}"
+        )
+
+    def given_up(self, paths: Sequence[bytes]) -> str:
+        """Return what has become of the changes of work that was given up."""
+        return (
+            f"{self._changes(paths)} in volume {self._name} are not committed, because this work"
+            f" was given up while its host was away; {kept_text(self._name)}"
+        )
 
     def committed(self, changing: Collection[bytes], *, is_draft: bool) -> None:
         """Tell that commits work again, and which files could not be read at rest."""
@@ -104,9 +108,9 @@ class VolumeNotices:
     def base_lost(self) -> None:
         """Tell what it costs that commits cannot compare with the mounted version."""
         self.tell(
-            "the version that is mounted here has been lost from this host's disk; new and changed"
-            " files are still committed, but files of that version that are deleted or moved here"
-            " stay in the volume, and changed ones count as conflicts"
+            "the version that is mounted here has been lost from this host's disk; new files are"
+            " still committed, but files of that version that are deleted or moved here stay in"
+            " the volume, and changes to them collide"
         )
 
     def not_followed(self, obstacles: Mapping[bytes, str]) -> None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -14,7 +17,7 @@ from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ConflictError, Error, NotFoundError
 from hostd.fs import Node, Tree
 from hostd.fs.garbage import Secure
-from hostd.fs.saving.merging import Loss, Merge, files_in, shrunk_files
+from hostd.fs.saving.merging import Loss, Merge, files_in, shrunk_files, write_key
 from hostd.fs.sources import may_return
 from hostd.fs.versions.patching import (
     JOINED_BYTES_MAX,
@@ -30,10 +33,9 @@ from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
-from hostd.model.conflicts import RECOVERY, VolumeAuthor, kept_text
-from hostd.runtime.volumes.commit_record import lost_files, save_lost, written_paths
+from hostd.model.conflicts import PATHS_NAMED, RECOVERY, VolumeAuthor, kept_text, winners_text
+from hostd.runtime.volumes.commit_record import lost_files, save_lost, stored_path, written_paths
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
-from hostd.runtime.volumes.writers.stop_orders import record_stop
 from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts, WrittenPath
 from hostd.store.files.fences import Restraint
@@ -49,9 +51,14 @@ log = get_logger(__name__)
 UNKNOWN_AUTHOR = VolumeAuthor()
 TRIES = 50
 """Of a commit that others overtake. Each try means that another one succeeded."""
+TURN_WAIT_S = 10.0
+"""A commit waits so long for the others of its host, which may be stuck, and then goes ahead."""
+IN_TURN_BYTES_MAX = 1 << 20
+"""A larger commit copies its files to other hosts before it takes its turn."""
 SUSPENDED_WAIT_S = 30.0
-"""A suspended container waits so long for the leader's word. After that it counts as given up."""
+"""A suspended container waits so long for the leader's word. After that its commit fails."""
 SUSPENDED_POLL_S = 0.5
+GIVEN_UP = "this work was given up while its host was away"
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +90,7 @@ class VolumeWriter:
         self._fs = fs
         self._clock = clock
         self._secure = secure
+        self._turns = WeakValueDictionary[str, asyncio.Lock]()
         self.live = live
         """A cloud instance has none."""
 
@@ -106,7 +114,7 @@ class VolumeWriter:
         """Fetch the version below a writable layer, and return what its commits compare with.
 
         That is the empty version if no host has this one any more. Such a commit loses nothing:
-        it deletes no file of the lost version, and keeps what it replaces among the conflicts.
+        it deletes no file of the lost version, and its changes to those files collide.
 
         Raises:
             HolderAwayError, BlobError: a host that may have the version cannot deliver it now.
@@ -154,21 +162,14 @@ class VolumeWriter:
         edit: Callable[[Tree], Node],
         *,
         author: VolumeAuthor = UNKNOWN_AUTHOR,
-        is_draft: bool = False,
-        may_repeat: bool = False,
-        keeps_previous: bool = False,
         request_id: str = "",
     ) -> Committed:
-        """Append the newest version with a change; durable when this returns.
+        """Append the newest version with a client's change; durable when this returns.
 
         Args:
             volume_id: of the volume.
             edit: gives the change as a layer; called again, in a thread, when another was faster.
-                The losses of a ``Merge`` are recorded together with the version.
-                It becomes a late one if the state has fenced its author.
-            author: the container that commits, or the user of a client.
-            may_repeat, keeps_previous: see ``CommitRecord``.
-            is_draft: the same writer's next commit takes the place of this one.
+            author: the user of the client.
             request_id: of a request that may be repeated; see ``Store.propose_once``.
 
         Raises:
@@ -177,43 +178,71 @@ class VolumeWriter:
 
         async def make(image: ImageId) -> tuple[ImageId, CommitRecord]:
             changed, written = await self._changed(volume_id, edit, image)
-            is_late = isinstance(edit, Merge) and edit.is_late
-            record = CommitRecord(
-                author=author,
-                written=written,
-                may_repeat=may_repeat,
-                is_late=is_late,
-                keeps_previous=keeps_previous or is_late,
-            )
-            if isinstance(edit, Merge) and edit.losses:
-                record = await self._with_losses(record, edit.losses)
-            return changed, record
+            return changed, CommitRecord(author=author, written=written)
 
-        if isinstance(edit, Merge) and await self._store.live_volumes.get(volume_id):
-            edit.is_late = True  # It has become live since, and its host asks for no fence.
-        until_s = 0.0
+        return await self._commit(volume_id, make, request_id)
+
+    async def merge(
+        self,
+        volume_id: str,
+        merge: Merge,
+        record: CommitRecord,
+        *,
+        is_draft: bool = False,
+        decides: bool = True,
+        kept: frozenset[bytes] | None = frozenset(),
+    ) -> Committed:
+        """Commit a container's changes, and keep those that collide; durable when this returns.
+
+        Args:
+            record: who commits, and how. Its paths and files are added here.
+            is_draft: the same writer's next commit takes the place of this one.
+            decides: the changes that collide will not be tried again.
+            kept: the ``undecided_keys`` of the writer's last commit, or None if they are unknown.
+
+        Raises:
+            NotFoundError: there is no such volume.
+            ConflictError: with the field ``is_given_up``, if the work commits nothing any more.
+        """
+
+        async def make(image: ImageId) -> tuple[ImageId, CommitRecord]:
+            changed, written = await self._changed(volume_id, merge, image)
+            made = replace(record, written=written)
+            if not decides and kept == undecided_keys(merge):
+                return changed, made
+            made = replace(made, drops_undecided=kept is None or bool(kept))
+            losses = merge.losses(is_decided=decides)
+            return changed, await self._with_losses(made, losses) if losses else made
+
+        container_id = record.author.container_id
+        is_small = await asyncio.to_thread(_is_small, merge.own)
+        until_s = time.monotonic() + SUSPENDED_WAIT_S
+        # The host of a volume that has become live since asks for no fence.
+        is_live = await self._store.live_volumes.get(volume_id) is not None
+        if is_live and await self._await_decision(container_id, until_s) == "given_up":
+            raise ConflictError(GIVEN_UP, is_given_up=True)
         while True:
             try:
-                return await self._commit(volume_id, make, request_id, is_draft=is_draft)
+                return await self._commit(volume_id, make, is_draft=is_draft, is_small=is_small)
             except ConflictError as error:
-                if not (error.fields.get("is_fenced") and isinstance(edit, Merge)) or edit.is_late:
+                if error.fields.get("is_fenced") and not error.fields.get("is_suspended"):
+                    raise ConflictError(GIVEN_UP, is_given_up=True) from None
+                if not error.fields.get("is_suspended") or time.monotonic() >= until_s:
                     raise
-                until_s = until_s or time.monotonic() + SUSPENDED_WAIT_S
-                if error.fields.get("is_suspended") and time.monotonic() < until_s:
-                    await asyncio.sleep(SUSPENDED_POLL_S)  # This host's state may be behind.
-                    await self._await_decision(author.container_id, until_s)
-                    continue
-                edit.is_late = True
-                if (overtaken_at := error.fields.get("overtaken_at")) is not None:
-                    edit.at_stop = await self._tree_at_stop(ImageId(overtaken_at), Tree(edit.seen))
+                await asyncio.sleep(SUSPENDED_POLL_S)  # This host's state may be behind.
+                await self._await_decision(container_id, until_s)
 
-    async def _tree_at_stop(self, image: ImageId, seen: Tree) -> Tree:
-        """Return the version of a fence. Without it, all that is unseen counts as newer."""
-        try:
-            return await self.tree(image) if image else Tree()
-        except (Error, OSError) as error:
-            log.warning("the version of a fence cannot be read", image=image, why=str(error))
-            return seen
+    async def drop_undecided(self, volume_id: str, author: VolumeAuthor) -> None:
+        """Drop the kept copies of a container's undecided collisions, which have all passed."""
+        await self._record(volume_id, CommitRecord(author=author, drops_undecided=True))
+
+    async def winners(self, volume_id: str, container_id: str, losses: Sequence[Loss]) -> str:
+        """Return who has come first in the collisions that a container has just recorded."""
+        paths = [stored_path(each.path) for each in losses[:PATHS_NAMED]]
+        with contextlib.suppress(Error):
+            if found := await self._store.conflicts.of_container(volume_id, container_id, paths):
+                return winners_text(found)
+        return "another writer"
 
     async def _await_decision(self, container_id: str, until_s: float) -> Restraint | None:
         """Wait until a container is not suspended or the time is up, and return its restraint."""
@@ -227,8 +256,7 @@ class VolumeWriter:
         """Return the newest version for a container's view.
 
         Raises:
-            ConflictError: its work was given up, or it is overtaken, which the field
-                ``is_overtaken`` says. It could replace the files that it got to see.
+            ConflictError: its work was given up, or the leader has yet to decide that.
         """
         newest = await self.newest(volume_id)
         # The fence is read last: in the log it comes before every version of a successor.
@@ -236,15 +264,8 @@ class VolumeWriter:
         if restraint == "suspended":
             raise ConflictError("the new leader has not heard from all hosts of this work yet")
         if restraint == "given_up":
-            raise ConflictError("this work was given up while its host was away")
-        if restraint == "overtaken":
-            text = "this work is being stopped, so it does not get the files that are newer"
-            raise ConflictError(text, is_overtaken=True)
+            raise ConflictError(GIVEN_UP)
         return newest
-
-    async def record_stop(self, container_id: str) -> bool:
-        """Fence a container that this host stops, and return whether that has succeeded in time."""
-        return await record_stop(self._store, container_id)
 
     async def keep_shrunk(self, volume_id: str, edit: Callable[[Tree], Node]) -> None:
         """Keep as conflicts the files that a recovered change is about to make smaller."""
@@ -289,18 +310,23 @@ class VolumeWriter:
         losses = await asyncio.to_thread(
             lambda: [Loss("over_quota", *each, 0) for each in files_in(layer)]
         )
-        await self._record(volume_id, await self._with_losses(CommitRecord(author=author), losses))
+        record = CommitRecord(author=author, drops_undecided=True)
+        await self._record(volume_id, await self._with_losses(record, losses))
 
     async def keep_given_up(self, volume_id: str, layer: Node, author: VolumeAuthor) -> None:
-        """Keep as conflicts all files of a job that was given up on this cloud instance.
+        """Keep as conflicts all uncommitted files of work that was given up.
 
-        The instance may deliver nothing by itself any more, so the leader fetches the files.
+        A cloud instance may deliver nothing by itself any more, so the leader fetches the files.
         """
         losses = await asyncio.to_thread(lambda: [Loss("late", *e, 0) for e in files_in(layer)])
         if not losses:
             return
         image = await asyncio.to_thread(save_lost, self._images, losses)
-        record = CommitRecord(author=author, lost=lost_files(losses), lost_image=image)
+        if self._secure is not None and self.live is not None:
+            await self._secure(image)
+        record = CommitRecord(
+            author=author, lost=lost_files(losses), lost_image=image, drops_undecided=True
+        )
         try:
             await self._record(volume_id, record)
         except NotFoundError as error:
@@ -355,31 +381,60 @@ class VolumeWriter:
         self,
         volume_id: str,
         make: Callable[[ImageId], Awaitable[tuple[ImageId, CommitRecord]]],
-        request_id: str,
+        request_id: str = "",
         *,
-        is_draft: bool,
+        is_draft: bool = False,
+        is_small: bool = False,
     ) -> Committed:
-        for _ in range(TRIES):
-            if self.live is not None and (row := await self._store.live_volumes.get(volume_id)):
-                return await self._change_live(self.live, row, make, request_id)
-            base, image = await self.newest(volume_id)
-            changed, record = await make(image)
-            if changed == image:
-                if record.lost:
-                    await self._record(volume_id, record)
-                return Committed(base, image, base)
-            if self._secure is not None:
-                container = record.author.container_id
-                after, writer = image if base else None, container and f"{container} {volume_id}"
-                await self._secure(changed, after=after, writer=writer)
-            try:
-                return await self._append(
-                    volume_id, base, changed, record, request_id, is_draft=is_draft
-                )
-            except ConflictError as error:
-                if error.fields.get("is_fenced"):
-                    raise
+        """Commit in this host's turn, so that its own writers do not overtake each other.
+
+        A change that may be large is first made out of turn, which copies its files to other hosts.
+        """
+        async with contextlib.AsyncExitStack() as stack:
+            take_turn = partial(stack.enter_async_context, self._turn(volume_id))
+            if has_turn := is_small:
+                await take_turn()
+            for _ in range(TRIES):
+                if self.live is not None and (row := await self._store.live_volumes.get(volume_id)):
+                    await stack.aclose()
+                    return await self._change_live(self.live, row, make, request_id)
+                base, image = await self.newest(volume_id)
+                changed, record = await make(image)
+                if changed == image:
+                    if record.lost or record.drops_undecided:
+                        await self._record(volume_id, record)
+                    return Committed(base, image, base)
+                if self._secure is not None:
+                    container = record.author.container_id
+                    after, writer = (
+                        image if base else None,
+                        container and f"{container} {volume_id}",
+                    )
+                    await self._secure(changed, after=after, writer=writer)
+                if not has_turn:
+                    has_turn = True
+                    await take_turn()
+                    if (await self.newest(volume_id))[0] != base:
+                        continue
+                try:
+                    return await self._append(
+                        volume_id, base, changed, record, request_id, is_draft=is_draft
+                    )
+                except ConflictError as error:
+                    if error.fields.get("is_fenced"):
+                        raise
         raise ConflictError(f"volume {volume_id} is changed by others all the time")
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, volume_id: str) -> AsyncIterator[None]:
+        """Hold this host's turn to commit to a volume, or go without it after a while."""
+        lock = self._turns.setdefault(volume_id, asyncio.Lock())
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(TURN_WAIT_S):
+                    await lock.acquire()
+                    stack.callback(lock.release)
+            yield
 
     async def _change_live(
         self,
@@ -394,7 +449,7 @@ class VolumeWriter:
             await self.wait_current()
         base, image = await self.newest(row.id)
         changed, record = await make(image)
-        if record.lost:
+        if record.lost or record.drops_undecided:
             await self._record(row.id, record)
         if changed == image:
             return Committed(base, image, base)
@@ -415,7 +470,7 @@ class VolumeWriter:
             await self._have(row.image_id)
             return row.image_id, CommitRecord(author=UNKNOWN_AUTHOR)
 
-        return await self._commit(volume_id, earlier, request_id, is_draft=False)
+        return await self._commit(volume_id, earlier, request_id)
 
     async def _append(
         self,
@@ -441,3 +496,12 @@ class VolumeWriter:
         )
         await self._store.propose_once(command, request_id)
         return Committed(base + 1, image, base)
+
+
+def undecided_keys(merge: Merge) -> frozenset[bytes]:
+    """Return a value that is equal for two merges that keep the same undecided files."""
+    return frozenset(write_key(each.path, each.node) for each in merge.losses(is_decided=False))
+
+
+def _is_small(layer: Node) -> bool:
+    return sum(node.size for _, node in files_in(layer)) <= IN_TURN_BYTES_MAX

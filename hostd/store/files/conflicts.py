@@ -1,6 +1,6 @@
 """The conflicts of volumes, and who has lately written which files.
 
-A commit knows that it replaces a file that it has not seen, but not whose that is. So each commit
+A commit knows that it meets a file that it has not seen, but not whose that is. So each commit
 names the paths that it writes, and a conflict's other party is looked up among those. A large
 commit names whole directories, with the range of their files' times.
 
@@ -17,6 +17,7 @@ import msgspec
 
 from hostd.ids import ImageId
 from hostd.model.conflicts import (
+    COLLISIONS,
     KEPT_US,
     PATHS_NAMED,
     RECOVERY,
@@ -30,6 +31,8 @@ from hostd.store.reading import Reader
 
 AUTHORS_MAX, PRUNED_EVERY = 20_000, 100
 """A volume keeps so many rows of ``volume_authors``. That is enforced once in so many versions."""
+
+_EXPIRED = f"at_us <= ? AND kind NOT IN {COLLISIONS}"
 
 TABLES = """
 CREATE TABLE volume_authors (
@@ -94,8 +97,6 @@ class LostFile(msgspec.Struct, frozen=True, array_like=True):
     mtime_ns: int
     other_mtime_ns: int
     """The time of the other writer's file."""
-    replaces: tuple[int, int] | None = None
-    """The size and time of the copy that the committing writer has seen and changed."""
 
 
 class CommitRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,10 +106,10 @@ class CommitRecord(msgspec.Struct, frozen=True, kw_only=True):
     written: tuple[WrittenPath, ...] = ()
     lost: tuple[LostFile, ...] = ()
     lost_image: ImageId | None = None
-    may_repeat: bool = False
-    """The author's last commit may have been made unknown to it. That causes no conflict."""
-    is_late: bool = False
-    """The commit has yielded to all that its author has not seen, so no fence stops it."""
+    drops_undecided: bool = False
+    """The author's earlier undecided collisions have passed, or ``lost`` has them anew."""
+    is_last: bool = False
+    """The author's container has ended, so a collision fails its attempt."""
     keeps_previous: bool = False
     """The commit may have torn files, so the version before it stays even if it is a draft."""
 
@@ -136,26 +137,31 @@ def record_commit(
         (record.author.container_id,),
     ).fetchone()
     author = msgspec.structs.replace(record.author, work_id=work_id)
+    if record.drops_undecided:
+        db.execute(
+            "DELETE FROM volume_conflicts"
+            " WHERE loser_work = ? AND volume_id = ? AND kind = 'undecided'"
+            " AND json_extract(loser, '$.container_id') = ?",
+            (work_id, volume_id, author.container_id),
+        )
+    if record.is_last and any(each.kind in COLLISIONS for each in record.lost):
+        db.execute(
+            # A workspace, whose ``work_id`` is not that of its attempt, is only told.
+            "UPDATE job_attempts SET has_collided = 1"
+            " WHERE container_id = ? AND job_id = ? AND ended_at_us = 0",
+            (author.container_id, work_id),
+        )
     for lost in record.lost:
         other = VolumeAuthor()
         if lost.kind != "over_quota":
             other = _author_of(db, volume_id, lost.path, lost.other_mtime_ns)
-        is_repeated = record.may_repeat and other.container_id == author.container_id
-        # A late file that has yielded to its author's own commit has no other copy.
-        if is_repeated and lost.kind != "late":
-            continue
-        loser, winner = (author, other) if lost.kind in ("late", "over_quota") else (other, author)
-        same = "volume_id = ? AND path = ? AND size_bytes = ? AND mtime_ns = ? AND loser = ?"
-        # Two jobs that keep rewriting a checkpoint need only the last copy of each.
-        if lost.replaces is not None:
-            key = volume_id, lost.path, *lost.replaces, _json(author), _json(other)
-            db.execute(f"DELETE FROM volume_conflicts WHERE {same} AND winner = ?", key)  # noqa: S608
+        loser, winner = (other, author) if lost.kind in ("replaced", "deleted") else (author, other)
         db.execute(
             "INSERT INTO volume_conflicts (volume_id, path, size_bytes, mtime_ns, loser, winner,"
             " image_id, kind, files, loser_work, winner_work, at_us)"
             " SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12 WHERE NOT EXISTS ("
             " SELECT 1 FROM volume_conflicts"
-            " WHERE (volume_id, path, mtime_ns, winner, image_id) = (?1, ?2, ?4, ?6, ?7))",
+            " WHERE (volume_id, path, mtime_ns, loser, image_id, kind) = (?1, ?2, ?4, ?5, ?7, ?8))",
             (
                 *(
                     volume_id,
@@ -210,7 +216,8 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordConflicts) -> No
 
 def _drop(db: sqlite3.Connection, _index: int, command: DropConflicts) -> None:
     db.execute(
-        "DELETE FROM volume_conflicts WHERE at_us <= ? OR id IN (SELECT value FROM json_each(?))",
+        f"DELETE FROM volume_conflicts WHERE ({_EXPIRED})"  # noqa: S608 - a constant
+        " OR id IN (SELECT value FROM json_each(?))",
         (command.at_us - KEPT_US, _json(command.ids)),
     )
 
@@ -259,8 +266,20 @@ class Conflicts:
         )
 
     async def after(self, conflict_id: int, *, limit: int) -> list[VolumeConflict]:
-        """Return the next conflicts of all volumes, oldest first."""
-        return await self._select("c.id > ? ORDER BY c.id LIMIT ?", conflict_id, limit)
+        """Return the next conflicts of all volumes that are decided, oldest first."""
+        where = "c.id > ? AND c.kind != 'undecided' ORDER BY c.id LIMIT ?"
+        return await self._select(where, conflict_id, limit)
+
+    async def of_container(
+        self, volume_id: str, container_id: str, paths: Collection[str]
+    ) -> list[VolumeConflict]:
+        """Return the latest conflict that a container has lost at each of these paths."""
+        where = (
+            "c.id IN (SELECT max(id) FROM volume_conflicts WHERE volume_id = ?"
+            " AND path IN (SELECT value FROM json_each(?))"
+            " AND json_extract(loser, '$.container_id') = ? GROUP BY path)"
+        )
+        return await self._select(where, volume_id, _json(list(paths)), container_id)
 
     async def image_of(self, volume_id: str, conflict_id: int) -> ImageId | None:
         """Return the image that has the file of a conflict, or None for an unknown one."""
@@ -275,10 +294,11 @@ class Conflicts:
         return [row[0] for row in await self._reader.rows(sql, (volume_id,))]
 
     async def of_work(self, work_ids: Collection[str]) -> list[ConflictGroup]:
-        """Return the conflicts in which these jobs or workspaces have taken part."""
+        """Return the conflicts in which these jobs or workspaces have lost or destroyed a file."""
         rows = await self._reader.rows(
             "WITH parts AS (SELECT w.value AS work, c.* FROM json_each(?1) w"  # noqa: S608
-            "   CROSS JOIN volume_conflicts c ON loser_work = w.value OR winner_work = w.value),"
+            "   CROSS JOIN volume_conflicts c ON loser_work = w.value"
+            "   OR (winner_work = w.value AND kind IN ('replaced', 'deleted'))),"
             " paths AS (SELECT work, max(id) AS latest, files AS count, volume_id AS volume,"
             "   kind = 'over_quota' AS is_refused, path = '' AS is_rest"
             "   FROM parts GROUP BY work, volume_id, is_refused, path),"
@@ -298,7 +318,7 @@ class Conflicts:
 
     async def has_expired(self, now_us: int) -> bool:
         """Return whether the time of any conflict is over."""
-        sql = "SELECT 1 FROM volume_conflicts WHERE at_us <= ? LIMIT 1"
+        sql = f"SELECT 1 FROM volume_conflicts WHERE {_EXPIRED} LIMIT 1"  # noqa: S608
         return bool(await self._reader.rows(sql, (now_us - KEPT_US,)))
 
     async def _select(self, where: str, *values: object) -> list[VolumeConflict]:
@@ -319,5 +339,5 @@ def _conflict(row: Sequence[Any]) -> VolumeConflict:
         written_by=_decode_author(loser),
         lost_to=_decode_author(winner),
         at_us=at_us,
-        expires_at_us=at_us + KEPT_US,
+        expires_at_us=None if kind in COLLISIONS else at_us + KEPT_US,
     )

@@ -1,9 +1,8 @@
-"""The containers whose work was given up, and which may therefore replace nothing newer.
+"""The containers whose work was given up, and which therefore commit nothing any more.
 
 Such a container may still run on a host that is cut off, and it cannot know that its work has gone
-on elsewhere. So the state rejects its ordinary commits. Its host then makes the commit again as a
-*late* one, which yields to every change that the container has not seen. An order to stop sets a
-narrower fence (``volume_writers.py``).
+on elsewhere. So the state rejects its commits, which could come first and fail its successor. Its
+host keeps the files as conflicts.
 
 The *writers* are the containers of functions that can write to a volume. A new leader suspends
 those whose hosts it has not heard (``functions/writers.py``), and their commits wait for its word.
@@ -45,10 +44,6 @@ CREATE TABLE writers (
 """
 DOMAIN = Domain(tables=TABLES, commands={})
 _SUSPENDED: Final = "SELECT 1 FROM writers WHERE container_id = ? AND state = 'suspended'"
-_OVERTAKEN: Final = (
-    "SELECT 1 FROM volume_writers WHERE container_id = ? AND fence = 'stop'"
-    " AND overtaken_at NOT NULL"
-)
 
 
 class Fence(msgspec.Struct, frozen=True, array_like=True):
@@ -60,8 +55,7 @@ class Fence(msgspec.Struct, frozen=True, array_like=True):
 
 
 WriterState = Literal["active", "suspended", "ended"]
-Restraint = Literal["suspended", "given_up", "overtaken"]
-"""An overtaken container was ordered to stop, and others have committed since then."""
+Restraint = Literal["suspended", "given_up"]
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True):
@@ -151,9 +145,7 @@ class Fences:
         # The suspension is read first, because the command that ends it sets the fences.
         if await self._reader.rows(_SUSPENDED, (container_id,)):
             return "suspended"
-        if await self.is_given_up(container_id):
-            return "given_up"
-        return "overtaken" if await self._reader.rows(_OVERTAKEN, (container_id,)) else None
+        return "given_up" if await self.is_given_up(container_id) else None
 
     async def is_given_up(self, container_id: str) -> bool:
         """Return whether a container is fenced, and has no other input that still counts."""

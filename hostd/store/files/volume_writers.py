@@ -19,9 +19,8 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from hostd.errors import ConflictError
 from hostd.ids import HostId
-from hostd.store.change import Change, Domain, Reject
+from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -32,7 +31,6 @@ CREATE TABLE volume_writers (
     title         TEXT NOT NULL,                 -- the work as people know it, such as "job train"
     state         TEXT NOT NULL DEFAULT 'open',  -- WriterState
     fence         TEXT NOT NULL DEFAULT '',      -- WriterFence
-    overtaken_at  TEXT,                          -- im-…: the volume at the order; '': it was empty
     PRIMARY KEY (container_id, volume_id)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX volume_writers_by_volume ON volume_writers (volume_id, fence);
@@ -71,8 +69,7 @@ _EVENTS: Final[dict[WriterEvent, str]] = {
     "cancel": "UPDATE volume_writers SET fence = 'cancel' WHERE fence != 'stop' AND",
     "missed": "UPDATE volume_writers SET fence = 'until_commit' WHERE fence = '' AND",
     "cancel_ended": "UPDATE volume_writers SET fence = 'until_commit' WHERE fence = 'cancel' AND",
-    "lifted": "UPDATE volume_writers SET fence = '', overtaken_at = NULL"
-    " WHERE fence = 'until_commit' AND",
+    "lifted": "UPDATE volume_writers SET fence = '' WHERE fence = 'until_commit' AND",
     "closed": "DELETE FROM volume_writers WHERE state != 'open' AND",
 }
 _LIST: Final = """
@@ -164,27 +161,6 @@ def end_attempts(db: sqlite3.Connection, outcomes: Sequence[tuple[str, str]]) ->
         db.execute(f"{_EVENTS['lost']} container_id = ?", (container_id,))
 
 
-def note_commit(db: sqlite3.Connection, volume_id: str, writer: str, image_before: str) -> None:
-    """Let a commit overtake the volume's fenced writers."""
-    db.execute(
-        "UPDATE volume_writers SET overtaken_at = ?"
-        " WHERE volume_id = ? AND fence != '' AND overtaken_at IS NULL AND container_id != ?",
-        (image_before, volume_id, writer),
-    )
-
-
-def require_not_overtaken(db: sqlite3.Connection, volume_id: str, writer: str) -> None:
-    """Reject a commit of an overtaken writer. The error's ``overtaken_at`` is that of its row."""
-    found = db.execute(
-        "SELECT overtaken_at FROM volume_writers"
-        " WHERE container_id = ? AND volume_id = ? AND overtaken_at NOT NULL",
-        (writer, volume_id),
-    ).fetchone()
-    if found is not None:
-        text = f"others have written to the volume since {writer} was ordered to stop"
-        raise Reject(ConflictError(text, is_fenced=True, overtaken_at=found[0]))
-
-
 def _change(db: sqlite3.Connection, _index: int, command: ChangeWriters) -> None:
     record_changes(db, command.changes)
     db.executemany(
@@ -243,10 +219,6 @@ class VolumeWriters:
             "state = 'open' AND container_id NOT IN"
             " (SELECT container_id FROM job_attempts WHERE NOT is_settled)"
         )
-
-    async def is_stopped(self, container_id: str) -> bool:
-        """Return whether the state has an order for a container to stop."""
-        return bool(await self._select("container_id = ? AND fence = 'stop'", container_id))
 
     async def missed_by(self, work_ids: Collection[str]) -> list[MissedRow]:
         """Return what the attempts of these jobs, or these single attempts, have missed."""

@@ -114,6 +114,8 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     cpu_s: float = 0.0
     is_settled: bool = False
     system_s: float | None = None
+    has_collided: bool = False
+    """Its last commit to a volume has collided, so its task fails without a retry."""
     time_s: float | None = None
     """The present time limit of its task. It is no column, and only ``open_on`` gives it."""
 

@@ -15,6 +15,7 @@ from msgspec.structs import astuple
 
 from hostd.errors import ConflictError
 from hostd.ids import ContainerId, HostId, ImageId
+from hostd.model.conflicts import COLLIDED
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
@@ -103,7 +104,8 @@ CREATE TABLE job_attempts (
     peak_bytes     INTEGER NOT NULL DEFAULT 0,
     cpu_s          REAL NOT NULL DEFAULT 0,
     is_settled     INTEGER NOT NULL DEFAULT 0,
-    system_s       REAL                              -- cpu_s in the kernel; NULL: unknown
+    system_s       REAL,                             -- cpu_s in the kernel; NULL: unknown
+    has_collided   INTEGER NOT NULL DEFAULT 0        -- 1: its last commit to a volume has collided
 ) STRICT;
 CREATE INDEX job_attempts_of_task ON job_attempts (job_id, position, number);
 CREATE INDEX job_attempts_unsettled ON job_attempts (host_id) WHERE NOT is_settled;
@@ -313,7 +315,19 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
     )
 
 
+def _with_collision(db: sqlite3.Connection, end: AttemptEnd) -> AttemptEnd:
+    """Turn a success into a failure if a last commit has collided since the host saw the end."""
+    sql = "SELECT job_id = container_id FROM job_attempts WHERE container_id = ? AND has_collided"
+    if end.outcome != "succeeded" or not (found := db.execute(sql, (end.container_id,)).fetchone()):
+        return end
+    # The exit status is all that the client of a sandbox or a shell sees.
+    status = 1 if found[0] else end.exit_status
+    reason = f"{end.reason}; {COLLIDED}"
+    return msgspec.structs.replace(end, outcome="failed", reason=reason, exit_status=status)
+
+
 def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...], at_us: int) -> None:
+    ends = tuple(_with_collision(db, each) for each in ends)
     fence_lost_attempts(db, [each.container_id for each in ends if each.outcome == "lost"])
     end_attempts(db, [(each.container_id, each.outcome) for each in ends])
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])

@@ -79,30 +79,68 @@ def shared(lab):
         yield Shared(lab, stack)
 
 
-def test_both_owners_are_told_of_a_conflict_wherever_they_look(lab, shared):
-    dev, told = shared.workspace(), "ada's workspace {} and bob's job sweep changed scores.csv"
-    told = told.format(shared.name)
+def test_a_job_that_comes_second_fails_without_a_retry_and_says_so_everywhere(lab, shared):
+    dev = shared.workspace()
+    script = "echo bob >> /data/scores.csv; echo bob > /data/notes"
     with (
-        webhook() as (hers, her_posts),
-        webhook() as (his, his_posts),
-        dev.terminal("sh") as terminal,
+        webhook() as (his, posts),
+        shared.late_job(
+            lab.bob, script, "--name", "sweep", "--notify", his, "--retries", "2"
+        ) as job,
     ):
-        said(lab.ada, "notify", "set", hers)
-        shared.stack.callback(lab.ada.run, "notify", "set", "none")
-        with shared.late_job(
-            lab.bob, "echo bob >> /data/scores.csv", "--name", "sweep", "--notify", his
-        ) as job:
-            dev.sh("echo ada >> /data/scores.csv")
-            wait_for("her commit", shared.files)
-        terminal.expect(told)
-        assert told in wait_for("her message", lambda: her_posts)[0]["text"]
-        ends = wait_for("his message", lambda: [e for e in his_posts if e["event"] == "succeeded"])
-        assert told in ends[0]["text"]
-    for words in (("-q", "attach", job), ("job", "show", job), ("job", "list", "--all")):
-        assert told in said(lab.bob, *words)
-    assert told in said(lab.ada, "workspace", "show", shared.name)
+        dev.sh("echo ada >> /data/scores.csv")
+        wait_for("her commit", shared.files)
+        lab.bob.run("exec", job, "touch", "/tmp/go")
+        ends = wait_for("his message", lambda: [e for e in posts if e["event"] == "failed"])
+    attached = lab.bob.run("-q", "attach", job)
+    assert attached.returncode != 0
+    for text in (
+        ends[0]["text"],
+        attached.stdout + attached.stderr,
+        said(lab.bob, "job", "show", job),
+    ):
+        for part in (
+            f"ada's workspace {shared.name}",
+            "scores.csv",
+            "--get DIR",
+            "flock",
+            "--live",
+        ):
+            assert part in text
+    assert "attempt 2" not in said(lab.bob, "logs", job)
+    assert shared.conflicts("scores.csv", "--get", "-") == "bob\n"
+    assert shared.files() == ["notes", "scores.csv"]
+    assert b"".join(shared.volume.read_file("scores.csv")) == b"ada\n"
+
+
+def test_a_file_that_collides_only_for_a_while_fails_nothing(lab, shared):
+    wait = "until [ -e /tmp/end ]; do sleep 0.05; done"
+    script = f"cd /data; echo 2 > download; {wait}; mv download model"
+    with shared.late_job(lab.bob, script) as job:
+        shared.job("echo 1 > /data/download")
+        lab.bob.run("exec", job, "touch", "/tmp/go")
+        wait_for("the kept copy", lambda: "download" in shared.conflicts())
+        lab.bob.run("exec", job, "touch", "/tmp/end")
+    assert lab.bob.ask("GET", f"/jobs/{job}")["state"] == "succeeded"
+    assert shared.files() == ["download", "model"]
+    assert "download" not in shared.conflicts()
+
+
+def test_a_workspace_that_comes_second_is_told_and_its_stop_names_the_file(lab, shared):
+    dev = shared.workspace()
+    with dev.terminal("sh") as terminal:
+        terminal.expect("# ")
+        # A file that is open for writing is not replaced by the job's.
+        terminal.type(b"exec 3> /data/scores.csv; echo opened-$((6 * 7))\n")
+        terminal.expect("opened-42")
+        shared.job("echo job > /data/scores.csv")
+        terminal.type(b"echo ada >&3; exec 3>&-\n")
+        terminal.expect("changed scores.csv first")
+    assert dev.sh("cat /data/scores.csv") == "ada"
+    stopped = lab.ada.run("workspace", "stop", shared.name)
+    assert "scores.csv" in stopped.stdout + stopped.stderr
     assert shared.conflicts("scores.csv", "--get", "-") == "ada\n"
-    wait_for("the winner in her workspace", lambda: dev.sh("cat /data/scores.csv") == "bob")
+    assert b"".join(shared.volume.read_file("scores.csv")) == b"job\n"
 
 
 def test_the_names_in_a_private_volume_reach_only_its_owner(lab, shared):
@@ -124,7 +162,7 @@ def test_a_job_that_moves_a_directory_spares_the_files_that_it_has_not_seen(lab,
     assert "stays in place with runs/model" in said(lab.bob, "logs", job)
 
 
-def test_a_sandbox_and_a_function_have_conflicts_too(lab, shared, tmp_path):
+def test_a_sandbox_and_a_function_that_come_second_fail(lab, shared, tmp_path):
     (program := tmp_path / "app.py").write_text(f"""
 import hostd, io
 app, data = hostd.App("both"), hostd.Volume.from_name("{shared.name}")
@@ -139,17 +177,23 @@ def write():
 @app.local_entrypoint()
 def main():
     box = hostd.Sandbox.create("sh", "-c", "{WAIT}; echo box > /data/f", app=app, volumes={{"/data": data}})
-    write.remote()
+    try:
+        write.remote()
+    except Exception as error:
+        print("function:", error)
     box.exec("touch", "/tmp/go")
     box.wait()
+    print("sandbox:", box.returncode)
 """)
-    assert "another writer had changed f" in said(lab.ada, "run", program)
+    told = said(lab.ada, "run", program)
+    assert f"function: the changes to f in volume {shared.name} are not committed" in told
+    assert "sandbox: 1" in told
     route = f"/volumes/{shared.volume.object_id}/conflicts"
     wait_for("both conflicts", lambda: len(lab.ada.ask("GET", route)["items"]) == 2)
     pairs = [(e["written_by"], e["lost_to"]) for e in lab.ada.ask("GET", route)["items"]]
     assert [[f"{e['owner']} {e['title'].split()[0]}" for e in pair] for pair in pairs] == [
-        ["ada function", "ada sandbox"],
-        ["ada upload", "ada function"],
+        ["ada sandbox", "ada upload"],
+        ["ada function", "ada upload"],
     ]
 
 

@@ -13,7 +13,6 @@ import pytest
 from hostd.fs import CAS, Tree, ingest_directory, merge_layer
 from hostd.fs.following.delivery import Outcome
 from hostd.fs.saving.layer_saver import PATCHED_ENTRIES_MIN, LayerSaver
-from hostd.fs.saving.merging import Merge
 from hostd.fs.saving.overlay import STUBS
 from hostd.fs.saving.reader import WATCH_FROM
 from hostd.fs.saving.restoring import content_of
@@ -42,7 +41,7 @@ class Volume:
             self.image = save_patched(images, self.image, change, "") or save_plain(
                 images, self.image, change, ImageConfig(), sync=False, volume=""
             )
-        self.losses += merge.losses
+        self.losses += merge.losses(is_decided=True)
 
     def tree(self):
         return view_of(self.host.images, self.image).tree
@@ -62,13 +61,17 @@ class Mount:
         self.follower.delivery.close()
         self.begin(Committed.read(self.root.upper))
 
-    def commit(self):
-        reading = self.overlay.read()
+    def commit(self, *, decides=True):
+        reading, undecided = self.overlay.read(), ()
         if own := reading and reading.own:
-            self.volume.change(Merge(own, reading.seen.root, trusts_times=False))
+            self.volume.change(merge := reading.merge())
             self.follower.note_commit(own)
-        self.overlay.confirm(reading, -1)
+            undecided = () if decides else merge.collisions
+        self.overlay.confirm(reading, -1, undecided)
         return own
+
+    def draft(self):
+        self.commit(decides=False)
 
     def write(self, name, data, mode="wb"):
         with (self.path / name).open(mode) as file:
@@ -109,7 +112,7 @@ async def test_two_writers_end_with_the_same_files_as_the_volume(host, source, w
         for _ in range(12):
             for mount in dice.choices(mounts, k=4):
                 await asyncio.to_thread(change_at_random, mount.path, dice, hard_links=not seed % 2)
-                dice.choice([mount.commit, mount.commit, mount.restart, mount.overlay.read])()
+                dice.choice([mount.commit, mount.draft, mount.restart, mount.overlay.read])()
                 await dice.choice(mounts).follow()
             for mount in mounts:
                 mount.commit()
@@ -121,6 +124,49 @@ async def test_two_writers_end_with_the_same_files_as_the_volume(host, source, w
             for mount in mounts:
                 mount.commit()
             assert contents(volume.tree()) == before
+
+
+@pytest.mark.parametrize("change", ["echo mine > d/f", "rm d/f", "rm -r d", "rm -r d; echo x > d"])
+async def test_an_undecided_change_stays_through_deliveries_and_restarts(host, source, change):
+    async with two_mounts(host, source) as (volume, one, other):
+        (other.path / "d").mkdir()
+        other.write("d/f", b"old")
+        await one.follow()
+        other.write("d/f", b"theirs")
+        await asyncio.to_thread(subprocess.run, change, shell=True, cwd=one.path, check=True)
+        mine = await on_disk(host, one.path)
+        for _ in range(2):
+            one.draft()
+            one.restart()
+            await one.follow()
+            assert await on_disk(host, one.path) == mine
+        volume.losses.clear()
+        one.commit()
+        assert len(volume.losses) == 1
+        assert one.commit() is None
+        await one.follow()
+        assert (one.path / "d/f").read_bytes() == b"theirs"
+
+
+async def test_an_undecided_change_is_committed_once_the_other_file_has_gone(host, source):
+    async with two_mounts(host, source) as (volume, one, other):
+        other.write("f", b"theirs")
+        (one.path / "f").write_bytes(b"mine")
+        one.draft()
+        (other.path / "f").rename(other.path / "g")
+        other.commit()
+        one.draft()
+        assert volume.tree().lookup(b"/f").inline == b"mine"
+        assert one.commit() is None
+
+
+async def test_a_commit_that_a_killed_daemon_has_not_noted_does_not_collide(host, source):
+    async with two_mounts(host, source) as (volume, one, _):
+        (one.path / "f").write_bytes(b"first")
+        volume.change(one.overlay.read().merge())
+        one.restart()
+        one.write("f", b"second")
+        assert (volume.tree().lookup(b"/f").inline, volume.losses) == (b"second", [])
 
 
 async def test_a_large_file_appears_without_being_copied_and_is_not_committed_back(host, source):

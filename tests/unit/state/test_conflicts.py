@@ -1,5 +1,6 @@
 """The records of conflicts and of stale copies: who is told, what is kept, and for how long."""
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -8,11 +9,14 @@ import pytest
 
 import hostd
 from hostd.control.notify.file_alerts import FileAlerts
-from hostd.fs import directory, symlink
+from hostd.fs import directory, symlink, whiteout
 from hostd.fs.saving.merging import Merge
+from hostd.fs.tree import blob_file
 from hostd.model.conflicts import KEPT_US, VolumeAuthor
 from hostd.model.workspaces import WorkspaceRequest
+from hostd.runtime.volumes import volumes
 from hostd.runtime.volumes.commit_record import LOST_MAX
+from hostd.store.files.conflicts import CommitRecord
 from hostd.store.files.workspaces import (
     CreateWorkspace,
     MoveWorkspace,
@@ -35,7 +39,9 @@ class Volume:
     def commit(self, who, own, seen=None, **options):
         author = VolumeAuthor(container_id=f"ct-{who}", title="function f", owner=who)
         merge = Merge(own, seen or folder())
-        self.host.do(self.host.parts.volumes.change(self.id, merge, author=author, **options))
+        self.host.do(
+            self.host.parts.volumes.merge(self.id, merge, CommitRecord(author=author), **options)
+        )
 
     def parties(self):
         found = self.host.do(self.store.conflicts.after(0, limit=9_999))
@@ -64,7 +70,7 @@ def test_the_other_writer_is_found_after_its_version_is_gone_and_inside_a_large_
     for number in range(VERSIONS_MAX):
         volume.commit("eve", folder(**{f"f{number}": file("x", 5)}))
     volume.commit("bob", folder(d=folder(**{"7": file("his", 9)})))
-    assert volume.parties() == [("d/7", "ada", "bob")]
+    assert volume.parties() == [("d/7", "bob", "ada")]
 
 
 def test_whoever_saves_a_file_unchanged_neither_sets_it_back_nor_becomes_its_author(volume):
@@ -77,19 +83,46 @@ def test_whoever_saves_a_file_unchanged_neither_sets_it_back_nor_becomes_its_aut
     assert volume.parties() == [("table", "dan", "bob")]
 
 
-def test_two_writers_that_keep_replacing_a_file_leave_one_lost_copy(volume):
-    seen = {"ada": folder(), "bob": folder()}
-    for number, who in enumerate(["ada", "bob"] * 5):
-        volume.commit(who, own := folder(f=file(f"{who} {number}", number)), seen[who])
-        seen[who] = own
-    assert volume.parties() == [("f", "ada", "bob")]
-    assert hostctl("volume", "conflicts", "v", "--get", "-").stdout == "ada 8"
-
-
-def test_a_commit_that_was_not_noted_is_no_conflict_with_the_next(volume):
-    volume.commit("ada", folder(f=file("first", 1)))
-    volume.commit("ada", folder(f=file("second", 2)), may_repeat=True)
+def test_an_undecided_collision_keeps_only_its_latest_copy_and_notifies_nobody(own, volume):
+    volume.commit("ada", folder(f=file("ada", 1)))
+    for number in range(3):
+        volume.commit("bob", folder(f=file(f"bob {number}", 2)), decides=False, kept=None)
+    assert hostctl("volume", "conflicts", "v", "--get", "-").stdout == "bob 2"
     assert volume.parties() == []
+    volume.commit("bob", folder(g=file("bob 2", 2)), decides=False, kept=None)
+    assert own.do(volume.store.conflicts.images(volume.id)) == []
+
+
+def test_a_refused_deletion_is_listed_and_has_nothing_to_fetch(volume, tmp_path):
+    volume.commit("ada", folder(f=file("new", 2), g=file("new", 2)))
+    seen = folder(f=file("old", 1), g=file("old", 1))
+    volume.commit("bob", folder(f=whiteout(), g=file("bob", 3)), seen)
+    assert "not deleted: ada's function f" in hostctl("volume", "conflicts", "v").stdout
+    assert hostctl("volume", "conflicts", "v", "--get", tmp_path).returncode == 0
+    assert [(e.name, e.read_text()) for e in tmp_path.glob("*/*")] == [("g", "bob")]
+
+
+@pytest.mark.parametrize("size", [10, 2 << 20])
+def test_the_writers_of_one_host_do_not_overtake_each_other(own, volume, monkeypatch, size):
+    writer, proposed = own.parts.volumes, []
+    propose_once = volume.store.propose_once
+
+    async def counted(command, request_id):
+        proposed.append(command.version)
+        return await propose_once(command, request_id)
+
+    async def commit_all():
+        node = (
+            blob_file(own.parts.images.cas.put_bytes(bytes(size)), size) if size > 10 else file("x")
+        )
+        record = CommitRecord(author=VolumeAuthor())
+        merges = (Merge(folder(**{f"f{n}": node}), folder()) for n in range(60))
+        await asyncio.gather(*(writer.merge(volume.id, each, record) for each in merges))
+
+    monkeypatch.setattr(volume.store, "propose_once", counted)
+    monkeypatch.setattr(volumes, "TURN_WAIT_S", 60)
+    own.do(commit_all())
+    assert proposed == list(range(1, 61))
 
 
 def test_all_files_of_a_very_large_conflict_can_be_fetched(volume, tmp_path):
@@ -98,21 +131,20 @@ def test_all_files_of_a_very_large_conflict_can_be_fetched(volume, tmp_path):
     listed = json.loads(hostctl("--json", "volume", "conflicts", "v").stdout)["items"]
     assert sum(each["files"] for each in listed) == LOST_MAX + 50
     hostctl("volume", "conflicts", "v", listed[0]["id"], "--get", tmp_path)
-    assert [each.read_text() for each in tmp_path.glob("*/*")] == ["ada"] * (LOST_MAX + 50)
+    assert [each.read_text() for each in tmp_path.glob("*/*")] == ["bob"] * (LOST_MAX + 50)
 
 
 def test_links_and_odd_names_are_listed_as_text_and_fetched(volume, tmp_path):
     for number, who in enumerate(("ada", "bob")):
         files = {name: file(who, number) for name in (b"a&b #%?\x1b[2J", b"caf\xe9")}
-        volume.commit(
-            who, directory(children={**files, b"last": symlink(who.encode(), mtime_ns=number)})
-        )
+        last = symlink(who.encode()) if number else file(who)
+        volume.commit(who, directory(children={**files, b"last": last}))
     assert "\x1b" not in hostctl("volume", "conflicts", "v").stdout
     assert hostctl("volume", "conflicts", "v", "--get", tmp_path, "--discard").returncode == 0
     found = {
         e.name: str(e.readlink()) if e.is_symlink() else e.read_text() for e in tmp_path.glob("*/*")
     }
-    assert found == {"a&b #%?\x1b[2J": "ada", "caf\udce9": "ada", "last": "ada"}
+    assert found == {"a&b #%?\x1b[2J": "bob", "caf\udce9": "bob", "last": "bob"}
     assert volume.parties() == []
 
 
@@ -131,26 +163,29 @@ def test_a_wrong_choice_is_refused_and_discards_nothing(volume, words, told):
     assert len(volume.parties()) == 2
 
 
-def test_a_copy_outlasts_a_prune_and_an_undone_deletion_but_not_its_time(own, volume):
+def test_a_copy_outlasts_a_prune_an_undone_deletion_and_any_time(own, volume):
     for number, who in enumerate(("ada", "bob")):
         volume.commit(who, folder(f=file(who, number)))
     for verb in ("prune", "delete", "undelete"):
         assert hostctl("-y", "volume", verb, "v").returncode == 0
     (image,) = own.do(volume.store.conflicts.images(volume.id))
-    for own.clock.ahead_us, is_kept in ((KEPT_US - 10**9, True), (KEPT_US, False)):
+    author = VolumeAuthor(container_id="ct-eve")
+    own.do(own.parts.volumes.keep_refused(volume.id, folder(g=file("large")), author))
+    for own.clock.ahead_us, count in ((KEPT_US - 10**9, 2), (KEPT_US, 1)):
         own.do(Housekeeper(volume.store, own.clock).sweep())
-        assert (image in own.do(volume.store.mentions.all(uploads_since_us=0)).images) == is_kept
+        assert image in own.do(volume.store.mentions.all(uploads_since_us=0)).images
+        assert len(volume.parties()) == count
 
 
-def test_each_owner_is_notified_once_also_by_a_new_leader(own, volume):
+def test_the_loser_is_notified_once_also_by_a_new_leader(own, volume):
     for number, who in enumerate(("ada", "bob")):
         own.do(volume.store.propose(SetNotifyDefault(at_us=1, owner=who, targets=("a@b.example",))))
         volume.commit(who, folder(f=file(who, number)))
     for _ in range(2):
         own.do(FileAlerts(volume.store, own.clock, own.parts.history).check())
-    for who in ("ada", "bob"):
-        ((_, event),) = own.do(volume.store.notifications.due(who, "a@b.example", 2**62, limit=9))
-        assert "ada's function f and bob's function f changed f " in event.reason
+    ((_, event),) = own.do(volume.store.notifications.due("bob", "a@b.example", 2**62, limit=9))
+    assert "ada's function f changed f first" in event.reason
+    assert not own.do(volume.store.notifications.due("ada", "a@b.example", 2**62, limit=9))
 
 
 def test_a_stale_copy_of_a_workspace_alerts_its_owner_and_the_admins(own):

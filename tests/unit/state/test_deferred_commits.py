@@ -3,12 +3,13 @@
 import pickle
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
 import hostd
 from hostd.fs import whiteout
-from hostd.fs.saving.merging import Merge, own_changes
+from hostd.fs.saving.merging import own_changes
 from hostd.fs.tree import Piece, blob_file
 from hostd.migrations.online.deferred_commits import deferred_commits
 from hostd.model.conflicts import VolumeAuthor
@@ -41,6 +42,11 @@ def deferred_by(release, directory, *arguments, **keywords):
     return directory / "deferred"
 
 
+def merge_of_release(own, seen):
+    """Return what release 0.4.0 reads of its class ``Merge``."""
+    return SimpleNamespace(own=own, seen=seen, written_at_ns=10)
+
+
 def make_all(host, place):
     for commit in deferred_commits(place, host.parts.volumes):
         host.do(commit.save())
@@ -70,7 +76,7 @@ def test_the_next_daemon_commits_all_but_what_is_newer_and_keeps_that(own, tmp_p
     if release == "0.3.0":
         place = deferred_by(release, tmp_path, volume, "ct-1", CHANGES, at_ns=10)
     else:
-        merge = Merge(own_changes(seen := tree_with(OLD), CHANGES), seen, 10)
+        merge = merge_of_release(own_changes(seen := tree_with(OLD), CHANGES), seen)
         place = deferred_by(release, tmp_path, volume, AUTHOR, merge)
     own.do(writer.change(volume, lambda _: tree_with(NEW)))
     make_all(own, place)
@@ -82,7 +88,9 @@ def test_the_next_daemon_commits_all_but_what_is_newer_and_keeps_that(own, tmp_p
         "/filled_again/a": b"mine",
         "/filled_again/b": b"new",
     }
-    assert lost(own, volume) == [("late", "newer", "ct-1")]
+    assert [each for each in lost(own, volume) if each[0] != "not_deleted"] == [
+        ("collided", "newer", "ct-1")
+    ]
     assert not list(place.iterdir())
 
 
@@ -90,14 +98,15 @@ def test_one_that_is_over_the_quota_becomes_a_conflict(own, tmp_path):
     volume = hostd.Volume.from_name("v", create_if_missing=True).object_id
     own.do(own.control.volumes.set_quota(volume, 1))
     make_all(
-        own, deferred_by("0.4.0", tmp_path, volume, AUTHOR, Merge(folder(a=MINE), folder(), 10))
+        own,
+        deferred_by("0.4.0", tmp_path, volume, AUTHOR, merge_of_release(folder(a=MINE), folder())),
     )
     assert lost(own, volume) == [("over_quota", "a", "ct-1")]
 
 
 def test_one_keeps_its_blobs_and_goes_with_its_volume(own, tmp_path):
     grown = blob_file("blake3:" + "c" * 64, 9_000).replace(pieces=(Piece(9_000, PIECE),))
-    merge = Merge(folder(a=blob_file(BLOB, 2_000), b=grown), folder(), 10)
+    merge = merge_of_release(folder(a=blob_file(BLOB, 2_000), b=grown), folder())
     place = deferred_by("0.4.0", tmp_path, "vo-1", AUTHOR, merge)
     [commit] = deferred_commits(place, own.parts.volumes)
     assert commit.needed().blobs == {BLOB, PIECE}

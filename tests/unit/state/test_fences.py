@@ -1,12 +1,12 @@
-"""The state keeps work that was given up from replacing what others have written since."""
+"""The state lets work that was given up commit nothing."""
 
 import pytest
 
 import hostd
 from hostd.errors import ConflictError
 from hostd.fs.saving.merging import Merge
-from hostd.fs.tree import whiteout
 from hostd.model.conflicts import VolumeAuthor
+from hostd.runtime.saving.sources.volume_layer import commit_late
 from hostd.runtime.volumes import volumes
 from hostd.store.files.fences import Fence, Writer
 from hostd.store.files.live_volumes import ClaimLiveVolume, Place, PlaceVolume
@@ -29,23 +29,23 @@ def model(text, at_ns):
 
 
 class Volume:
-    """It begins with a draft of ct-old that has a first model."""
+    """It begins with a commit of ct-old that has a first model."""
 
     def __init__(self, host):
         self.host = host
         self.store = host.parts.store
         self.handle = hostd.Volume.from_name("v", create_if_missing=True)
         self.id = self.handle.object_id
-        self.commit("ct-old", model("first", 1), folder(), is_draft=True)
+        self.commit("ct-old", model("first", 1), folder())
 
     def propose(self, *commands):
         for command in commands:
             self.host.do(self.store.propose(command))
 
-    def commit(self, container, own, seen=None, **options):
+    def commit(self, container, own, seen=None):
         merge = Merge(own, seen or model("first", 1))
         author = VolumeAuthor(container_id=container)
-        self.host.do(self.host.parts.volumes.change(self.id, merge, author=author, **options))
+        self.host.do(commit_late(self.host.parts.volumes, self.id, merge, author))
 
     def files(self):
         paths = (each.path for each in self.handle.listdir("/"))
@@ -62,55 +62,17 @@ def volume(own):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_stale_file_becomes_a_conflict_although_its_time_is_later(volume, way):
+def test_all_files_of_work_that_was_given_up_become_conflicts(volume, way):
     volume.propose(*WAYS[way])
-    volume.commit("ct-new", model("final", 2))
     volume.commit("ct-old", folder(model=file("stale", 9), notes=file("own", 9)))
-    assert volume.files() == {"model": "final", "notes": "own"}
-    assert volume.conflicts() == [("late", "model", "ct-old")]
-
-
-@pytest.mark.parametrize("final", ["final", "first"])
-@pytest.mark.parametrize("change", [whiteout(), folder(part=file("x", 9)), file("stale", 9)])
-def test_no_change_touches_a_file_that_was_written_since(volume, final, change):
-    volume.propose(LOST)
-    volume.commit("ct-new", model(final, 2))
-    volume.commit("ct-old", folder(model=change))
-    assert volume.files() == {"model": final}
-
-
-def test_an_equal_file_does_not_open_the_way_for_the_next_commit(volume):
-    volume.propose(LOST)
-    volume.commit("ct-new", folder(best=file("epoch 5", 2)))
-    volume.commit("ct-old", folder(best=file("epoch 5", 3)))
-    volume.commit("ct-old", folder(best=file("epoch 6", 4)), folder(best=file("epoch 5", 3)))
-    assert volume.files()["best"] == "epoch 5"
-
-
-def test_a_file_that_was_deleted_since_does_not_come_back(volume):
-    volume.propose(LOST)
-    volume.commit("ct-new", folder(model=whiteout()))
-    volume.commit("ct-old", model("stale", 9))
-    assert volume.files() == {}
-    assert volume.conflicts() == [("late", "model", "ct-old")]
-
-
-def test_a_file_that_yields_to_its_writers_unnoted_commit_is_kept(volume):
-    volume.propose(LOST)
-    volume.commit("ct-old", model("second", 2), folder(), may_repeat=True)
-    assert volume.conflicts() == [("late", "model", "ct-old")]
-
-
-def test_the_draft_before_a_late_commit_stays(own, volume):
-    volume.propose(LOST)
-    volume.commit("ct-old", model("", 2))
-    assert [each.size_bytes for each in own.do(volume.store.volumes.versions(volume.id))] == [0, 5]
+    volume.commit("ct-new", model("final", 2))
+    assert volume.files() == {"model": "final"}
+    assert volume.conflicts() == [("late", "model", "ct-old"), ("late", "notes", "ct-old")]
 
 
 def test_an_input_that_counts_again_commits_as_any_other(volume):
     lifted = RecordAttempts(at_us=2, fences=(Fence("ct-old", 7, is_lifted=True),))
     volume.propose(FENCED_INPUT, lifted)
-    volume.commit("ct-new", model("other", 2))
     volume.commit("ct-old", model("last", 3))
     assert volume.files() == {"model": "last"}
 
@@ -120,7 +82,7 @@ def writer_in(state, *fences):
     return RecordAttempts(at_us=1, writers=(row,), fences=fences)
 
 
-@pytest.mark.parametrize(("fences", "kept"), [((), "last"), ((Fence("ct-old"),), "other")])
+@pytest.mark.parametrize(("fences", "kept"), [((), "last"), ((Fence("ct-old"),), "first")])
 def test_a_suspended_commit_waits_for_the_leaders_decision(volume, monkeypatch, fences, kept):
     restraint_of = volume.store.fences.restraint_of
 
@@ -132,17 +94,16 @@ def test_a_suspended_commit_waits_for_the_leaders_decision(volume, monkeypatch, 
     monkeypatch.setattr(volume.store.fences, "restraint_of", decide_meanwhile)
     monkeypatch.setattr(volumes, "SUSPENDED_POLL_S", 0)
     volume.propose(writer_in("suspended"))
-    volume.commit("ct-new", model("other", 2))
     volume.commit("ct-old", model("last", 3))
     assert volume.files() == {"model": kept}
 
 
-def test_without_a_decision_a_commit_yields_and_a_reload_fails(own, volume, monkeypatch):
+def test_without_a_decision_a_commit_and_a_reload_fail(own, volume, monkeypatch):
     monkeypatch.setattr(volumes, "SUSPENDED_WAIT_S", 0)
     volume.propose(writer_in("suspended"))
-    volume.commit("ct-new", model("final", 2))
-    volume.commit("ct-old", model("stale", 3))
-    assert volume.files() == {"model": "final"}
+    with pytest.raises(ConflictError, match="does not know yet"):
+        volume.commit("ct-old", model("stale", 3))
+    assert volume.files() == {"model": "first"}
     with pytest.raises(ConflictError, match="has not heard"):
         own.do(own.parts.volumes.newest_for("ct-old", volume.id))
     volume.propose(writer_in("ended"))

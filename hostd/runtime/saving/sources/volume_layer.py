@@ -1,7 +1,7 @@
 """The changes that an ended container has made to a versioned volume.
 
-They may be committed days later, so they replace nothing that others have committed meanwhile. The
-files that are left out for that reason are kept as conflicts.
+They may be committed days later. Those that collide are kept as conflicts, and fail the attempt
+if its end has been held back for them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,13 @@ from typing import Final
 
 import msgspec
 
-from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError, QuotaExceededError
+from hostd.errors import (
+    ConflictError,
+    InvalidError,
+    NotFoundError,
+    PermissionDeniedError,
+    QuotaExceededError,
+)
 from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.fs.ownership import Owner
 from hostd.fs.saving.layer_record import LayerRecord
@@ -23,6 +29,7 @@ from hostd.runtime.saving.source import LayerOrigin, LayerSource
 from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.store.files.conflicts import CommitRecord
 
 NOT_SYNCED: Final = "they were written without fsync before a reboot, and may be torn"
 
@@ -32,7 +39,7 @@ class VolumeOrigin(LayerOrigin, frozen=True, kw_only=True):
 
     account: Owner | None = None
     """The account to which the container's files appeared to belong."""
-    trusts_times: bool = True
+    is_cache: bool = False
     """See ``Merge``."""
 
 
@@ -62,7 +69,6 @@ class VolumeLayer(LayerSource):
     ) -> None:
         super().__init__(fs, root, origin)
         self.overlay: VolumeOverlay | None = None
-        self.written_at_ns: int | None = None
         self._image_store = images
         self._writer = writer
         self._origin = origin
@@ -80,21 +86,21 @@ class VolumeLayer(LayerSource):
         overlay = self.overlay = self.overlay or await self._open()
         overlay.image = await self._writer.fetch_base(overlay.image)
         reading = await asyncio.to_thread(overlay.read, allows_partial=True)
+        author = VolumeAuthor(
+            container_id=subject.container_id, title=subject.title, owner=subject.owner
+        )
         if reading is not None and reading.own is not None:
             if self.is_recovered and not self.root.is_durable:
                 raise InvalidError(NOT_SYNCED)
-            author = VolumeAuthor(
-                container_id=subject.container_id, title=subject.title, owner=subject.owner
-            )
             if may_commit:
-                trusts_times = self._origin.trusts_times
-                merge = Merge(reading.own, reading.seen.root, self.written_at_ns, trusts_times)
-                merge.is_late = self.written_at_ns is None
+                merge = reading.merge(is_cache=self._origin.is_cache)
                 if self.is_recovered:  # This comes first, so that no crash can skip it.
                     await self._writer.keep_shrunk(subject.id, merge)
                 await commit_late(self._writer, subject.id, merge, author)
             else:
                 await self._writer.keep_given_up(subject.id, reading.own, author)
+        elif overlay.committed.undecided and may_commit:
+            await self._writer.drop_undecided(subject.id, author)
         await asyncio.to_thread(overlay.confirm, reading, -1)
         overlay.reader.check_complete()
 
@@ -110,9 +116,14 @@ class VolumeLayer(LayerSource):
 async def commit_late(
     writer: VolumeWriter, volume_id: str, merge: Merge, author: VolumeAuthor
 ) -> None:
-    """Make a delayed commit. One that is over a quota is kept among the conflicts."""
+    """Make a delayed commit. If it is over a quota or was given up, it is kept as conflicts."""
+    record = CommitRecord(author=author, keeps_previous=True, is_last=True)
     try:
-        await writer.change(volume_id, merge, author=author, may_repeat=True, keeps_previous=True)
+        await writer.merge(volume_id, merge, record, kept=None)
+    except ConflictError as error:
+        if not error.fields.get("is_given_up"):
+            raise
+        await writer.keep_given_up(volume_id, merge.own, author)
     except QuotaExceededError:
         await writer.keep_refused(volume_id, merge.own, author)
     except NotFoundError:
