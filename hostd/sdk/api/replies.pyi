@@ -1910,14 +1910,14 @@ class VolumeConflict(TypedDict):
     id: int
     volume_id: str
     volume: str
-    kind: Literal["deleted", "late", "over_quota", "replaced"]
+    kind: Literal["collided", "deleted", "late", "not_deleted", "over_quota", "replaced", "undecided"]
     path: str
     files: int
     size_bytes: int
     written_by: VolumeAuthor
     lost_to: VolumeAuthor
     at_us: int
-    expires_at_us: int
+    expires_at_us: int | None
 
 class VolumeDone(TypedDict):
     version: int
