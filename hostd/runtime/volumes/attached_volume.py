@@ -111,7 +111,7 @@ class AttachedVolume(CommittingVolume):
         """Whether all that the container has written is certainly committed."""
         if self.mount.read_only:
             return True
-        if not self._is_settled:
+        if not self._is_settled or self.has_undecided:
             return False
         for overlay in self._overlays:
             layer = self._watched.get(overlay)
@@ -134,7 +134,7 @@ class AttachedVolume(CommittingVolume):
             if overlay not in self._watched:
                 self._watched[overlay] = WatchedLayer(overlay.root.upper, overlay.root.path)
             await asyncio.to_thread(self._host.writes.reset, self._watched[overlay])
-        await self._commit(is_draft=True, is_awaited=True)
+        await self._commit(is_automatic=True)
         self._is_settled = True
 
     # --- others' writes ------------------------------------------------------------------------
@@ -211,8 +211,6 @@ class AttachedVolume(CommittingVolume):
                 await self._parts.writer.wait_current()
             self._notices.not_followed(await self._alone(lambda: self._catch_up(self._pid)))
         except (Error, OSError) as error:
-            if isinstance(error, Error) and error.fields.get("is_overtaken"):
-                return  # The container is stopping.
             why = error.text if isinstance(error, Error) else error.strerror
             self._notices.tell(f"the changes of others are not shown here yet: {why}")
 
@@ -225,14 +223,7 @@ class AttachedVolume(CommittingVolume):
         Raises:
             ConflictError: a newer file cannot be shown, because it is in use in the container.
         """
-        try:
-            return await self._alone(partial(self._reload if self.follows else self._remount, pid))
-        except ConflictError as error:
-            if not error.fields.get("is_overtaken"):
-                raise
-            # An error would keep the program from saving its checkpoint.
-            self._notices.tell(error.text)
-            return self._seen
+        return await self._alone(partial(self._reload if self.follows else self._remount, pid))
 
     async def _remount(self, pid: int) -> int:
         await self._commit()

@@ -101,8 +101,8 @@ class CommittingVolume:
         """The changes of the last commit, if it has failed."""
         self._kept: frozenset[bytes] | None = frozenset()
         """The ``undecided_keys`` of the copies that the state keeps, or None if that is unknown."""
-        self._failures: list[ConflictError] = []
-        """The changes that were decided against, and that have not failed any work yet."""
+        self._failures: list[str] = []
+        """The collisions that are decided, and that have not failed any work yet."""
         self._is_closing = False
         self._reading_due_at = 0.0
         self._name = name
@@ -119,9 +119,6 @@ class CommittingVolume:
         self.first_version: tuple[int, ImageId] | None = None
         """The number and image with which the container began; None after an adoption."""
         self.due_at = time.monotonic() + COMMIT_EVERY_S
-        self._committed_at_s = time.monotonic()
-        """All that the container has written before this time is committed."""
-        self._awaited_commit: asyncio.Task[str] | None = None
 
     @property
     def author(self) -> VolumeAuthor:
@@ -173,7 +170,6 @@ class CommittingVolume:
                 with suppress(Error, OSError):  # The daemon may have died before it was recorded.
                     await self._record(self._overlays[-1])
         self._kept = None
-        self._committed_at_s = 0.0
         return bool(self._overlays)
 
     @property
@@ -290,40 +286,20 @@ class CommittingVolume:
             ConflictError: with the field ``is_collision``, if another writer has changed a file
                 first. All other files are committed, and this container's copy is kept as a
                 conflict. Later commits do not fail for that copy again. With the field
-                ``is_given_up``, the work was given up, and all its changes are kept in that way.
+                ``is_given_up``, the work was given up, and commits nothing.
             NotFoundError: the volume was deleted.
             StorageFullError, QuotaExceededError: no space is left.
         """
         return await self._alone(partial(self._commit, is_automatic=is_automatic))
 
-    def commit_since(self, written_at_s: float) -> None:
-        """Begin a draft for which another container waits, unless a later commit has been made."""
-        if self._committed_at_s < written_at_s:
-            commit = self.commit_draft(written_at_s=written_at_s)
-            self._awaited_commit = asyncio.create_task(commit)  # noqa: TID251 - it raises nothing
-
-    @property
-    def awaited_commit(self) -> asyncio.Task[str] | None:
-        """Return the task of ``commit_since`` while it runs."""
-        task = self._awaited_commit
-        return None if task is None or task.done() else task
-
-    async def _awaited_draft(self, written_at_s: float) -> None:
-        if self._committed_at_s < written_at_s and not self._is_closing:
-            await self._commit(is_draft=True, is_awaited=True)
-
-    async def commit_draft(self, *, written_at_s: float | None = None, is_due: bool = False) -> str:
+    async def commit_draft(self, *, is_due: bool = False) -> str:
         """Commit in the background. If that fails, tell the container's owner and return why.
 
         Args:
-            written_at_s: somebody waits for what was written before this time.
             is_due: commit although the pause after the last reading has not ended.
         """
         try:
-            if written_at_s is None:
-                await self._alone(partial(self._draft, is_due=is_due))
-            else:
-                await self._alone(partial(self._awaited_draft, written_at_s))
+            await self._alone(partial(self._draft, is_due=is_due))
         except (Error, OSError) as error:  # the next one, or the last, tries again
             log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
             if self._overlays and not isinstance(error, QuotaExceededError):
@@ -349,25 +325,16 @@ class CommittingVolume:
         if is_due or time.monotonic() >= self._reading_due_at:
             await self._commit(is_draft=True)
 
-    async def _commit(
-        self, *, is_draft: bool = False, is_awaited: bool = False, is_automatic: bool = False
-    ) -> int:
+    async def _commit(self, *, is_draft: bool = False, is_automatic: bool = False) -> int:
         """Commit all overlays. A draft decides no collision; see ``commit`` for the others."""
         version, self._uncommitted = self._seen, []
-        began_s, is_background = time.monotonic(), is_draft and not is_awaited
-        if not self.mount.read_only:
-            for overlay in self._overlays:
-                version = await self._commit_overlay(
-                    overlay,
-                    is_draft=is_draft,
-                    is_background=is_background,
-                    is_automatic=is_automatic,
-                )
-        if not is_background:  # Such a commit may leave a file for the next one.
-            self._committed_at_s = began_s
+        for overlay in () if self.mount.read_only else self._overlays:
+            version = await self._commit_overlay(
+                overlay, is_draft=is_draft, is_automatic=is_automatic
+            )
         if self._failures and not is_draft:
             failures, self._failures = self._failures, []
-            raise ConflictError("; ".join(each.text for each in failures), **failures[-1].fields)
+            raise ConflictError("; ".join(failures), is_collision=True)
         return version
 
     async def _commit_overlay(
@@ -375,13 +342,14 @@ class CommittingVolume:
         overlay: VolumeOverlay,
         *,
         is_draft: bool,
-        is_background: bool = False,
         is_automatic: bool = False,
     ) -> int:
         started = time.monotonic()
         try:
             reading = await self._read(
-                overlay, is_background=is_background, allows_partial=is_draft or self._is_closing
+                overlay,
+                is_background=is_draft,
+                allows_partial=is_draft or is_automatic or self._is_closing,
             )
         except Error, OSError:
             with suppress(Error):  # Without a leader, the notice gives the volume's id.
@@ -427,17 +395,9 @@ class CommittingVolume:
         )
         record = CommitRecord(author=author, keeps_previous=may_be_torn, is_last=self._is_closing)
         kept, self._kept = self._kept, None
-        try:
-            done = await writer.merge(
-                volume_id, merge, record, is_draft=is_draft, decides=decides, kept=kept
-            )
-        except ConflictError as error:
-            if not (decides and error.fields.get("is_given_up")):
-                raise
-            await writer.keep_given_up(volume_id, merge.own, author)
-            text = self._notices.given_up(await self._uncommitted_paths())
-            self._failures.append(ConflictError(text, is_given_up=True))
-            return -1, -1, ()
+        done = await writer.merge(
+            volume_id, merge, record, is_draft=is_draft, decides=decides, kept=kept
+        )
         self._kept = frozenset() if decides else undecided_keys(merge)
         self._notices.spared(merge.spared)
         paths = [each.path for each in merge.collisions]
@@ -446,8 +406,7 @@ class CommittingVolume:
             losses = merge.losses(is_decided=decides)
             winners = await writer.winners(volume_id, author.container_id, losses)
             if decides:
-                text = self._notices.collided(paths, winners)
-                self._failures.append(ConflictError(text, is_collision=True))
+                self._failures.append(self._notices.collided(paths, winners))
             else:
                 self._notices.undecided(lasting, winners)
         is_exact = done.base == seen and not paths
@@ -498,7 +457,7 @@ class CommittingVolume:
                 if is_saved:
                     await self._discard(overlay)
             failures, self._failures = self._failures, []
-        return [*(each.text for each in failures), *refusals]
+        return [*failures, *refusals]
 
     async def _finish(self, overlay: VolumeOverlay, refusals: list[str]) -> bool:
         """Return whether a layer is dealt with. Otherwise ``PendingSaves`` has taken it over."""
@@ -521,6 +480,13 @@ class CommittingVolume:
             await self._parts.writer.keep_refused(self.mount.volume_id, own, self._user.author)
             overlay.reader.check_complete()
             refusals.append(self._notices.refused(error, await self._uncommitted_paths()))
+        except ConflictError as error:
+            if not (error.fields.get("is_given_up") and self._uncommitted):
+                raise
+            (own,) = self._uncommitted
+            await self._parts.writer.keep_given_up(self.mount.volume_id, own, self._user.author)
+            overlay.reader.check_complete()
+            refusals.append(self._notices.given_up(await self._uncommitted_paths()))
         except NotFoundError as error:
             if not await self._is_deleted():
                 raise
