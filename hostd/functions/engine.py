@@ -133,7 +133,6 @@ class Engine:
         self.writers = Writers(self.attempts)
         self.listed_writers = ListedWriters()
         self.fleet.on_followed = self._note_followed
-        self.fleet.on_stop = self.listed_writers.stopped
         self._deadlines = Deadlines(clock, timers, self.attempts, self._time_out)
         self.adoption = Adoption(
             launcher=launcher,
@@ -459,8 +458,6 @@ class Engine:
         if container.children:
             self.nesting.answered(container, token)
         entry = pool.take_back(container, token, now_us)
-        if container.id in self.listed_writers.cancelling:
-            self.listed_writers.answered(container)
         if container.children:
             self.nesting.look_at(container)
         if has_run and not wanted.call.is_probe:
@@ -800,7 +797,6 @@ class Engine:
         if token in self.attempts.open:
             self._end_attempt(container, token, "cancelled", "nobody waits for it any more")
         container.cancelled_us = self._clock.monotonic_us()
-        self.listed_writers.cancelled(container)
         _handle(container).cancel_input(token)
         if container.cancel_timer is None:
             self._watch_cancelled(container, CANCEL_GRACE_S)

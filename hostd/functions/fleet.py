@@ -110,7 +110,6 @@ class Fleet:
         self.started = 0
         self.on_followed: Callable[[Container], None] = lambda _: None
         """The fleet calls this with each container that it has launched or adopted."""
-        self.on_stop: Callable[[Container], None] = lambda _: None
         """The fleet calls this with each container that it is about to stop or kill."""
         self._empty = asyncio.Event()
 
@@ -325,11 +324,9 @@ class Fleet:
                         container.start_timer.cancel()
                         container.start_timer = None
                 case StopContainer():
-                    self.on_stop(container)
                     if container.handle is not None:
                         container.handle.stop(grace_s=effect.grace_s)
                 case KillContainer():
-                    self.on_stop(container)
                     if container.handle is not None:
                         container.handle.kill()
                 case _:

@@ -33,8 +33,6 @@ class ListedWriters:
     def __init__(self) -> None:
         self.write: Callable[[WriterChange], None] = lambda _: None
         """Brings a change into the state."""
-        self.cancelling: set[ContainerId] = set()
-        """These containers run an input that was cancelled or has timed out."""
         self._listed: dict[ContainerId, Container] = {}
 
     def follow(self, container: Container) -> None:
@@ -44,38 +42,15 @@ class ListedWriters:
             title = f"function {container.pool.function.spec.name}"
             for container_id, host_id in places_of(container):
                 self.write(WriterChange(container_id, "open", host_id, title, volume_ids))
-            if not container.allocation.is_launching:
-                # An earlier leader may have cancelled an input. If that one still runs, its
-                # adoption cancels it again.
-                self._note(container, "cancel_ended")
 
     def container_ids(self) -> set[str]:
         """Return the ids of all listed containers, with the ranks of gangs."""
         return {key for each in self._listed.values() for key, _ in places_of(each)}
 
-    def stopped(self, container: Container) -> None:
-        """Fence a container that is being told to end."""
-        self._note(container, "stop")
-
-    def cancelled(self, container: Container) -> None:
-        """Fence a container while it has the files of an input that is being cancelled."""
-        if container.id in self._listed and not container.pool.is_server:
-            self.cancelling.add(container.id)
-            self._note(container, "cancel")
-
-    def answered(self, container: Container) -> None:
-        """Note that a container in ``cancelling`` has ended an input."""
-        if all(entry.token == token for token, entry in container.in_flight.items()):
-            self.cancelling.remove(container.id)
-            self._note(container, "cancel_ended")
-
     def gone(self, container: Container, *, may_live: bool) -> None:
         """Note the end of a container, or the loss of its host."""
-        if container.in_flight and not may_live:  # Its inputs are about to run elsewhere.
-            self._note(container, "stop")
         self._note(container, "lost" if may_live else "ended")
         self._listed.pop(container.id, None)
-        self.cancelling.discard(container.id)
 
     def _note(self, container: Container, event: WriterEvent) -> None:
         if container.id in self._listed:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -42,7 +43,14 @@ def _write_secret(old: dict[str, Any]) -> dict[str, Any]:
     return {"name": old["name"].partition("/")[0], "is_shared": not old.get("is_private")}
 
 
+def _without_stop_orders(field: str, old: dict[str, Any]) -> dict[str, Any]:
+    """The list of volumes' writers had further events, which set and lifted fences."""
+    return {field: [each for each in old[field] if each[1] in ("open", "ended", "lost", "closed")]}
+
+
 _TRANSLATIONS: Final[dict[str, Callable[[dict[str, Any]], dict[str, Any]]]] = {
+    "ChangeWriters": partial(_without_stop_orders, "changes"),
+    "RecordAttempts": partial(_without_stop_orders, "volume_writers"),
     "ShareObject": _share_object,
     "ShareJob": _share_job,
     "WriteSecret": _write_secret,

@@ -34,7 +34,7 @@ from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
 from hostd.store.files.attempt_files import SaveLateFiles
-from hostd.store.files.volume_writers import ChangeWriters, WriterChange
+from hostd.store.files.volume_writers import ChangeWriters
 from hostd.store.lab.accounting import RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation, Order
 from hostd.store.work.job_volumes import MountedVersion
@@ -320,12 +320,11 @@ class _Guest:
             raise InvalidError(f"the question of guest {self._id} is damaged: {error}") from error
         for volume_id in question.volume_ids:  # The asker may be a template, which has no grant.
             await self.volume(Request("volume", volume_id))
-        return await self._leader.commits.outstanding(replace(question, commits_busy=False))
+        return await self._leader.commits.outstanding(question)
 
     async def change_writers(self, command: ChangeWriters) -> Change:
-        """A guest may fence its own containers, and the writers whose files those have missed."""
-        named = {each.container_id for each in command.changes}
-        named.update(each.container_id for each in command.missed)
+        """A guest may say whose files its own containers have missed."""
+        named = {each.container_id for each in command.missed}
         own = await self._leader.guests.of(self._id, named)
         missed = tuple(
             replace(each, text=each.text[:REASON_CHARACTERS_MAX])
@@ -336,11 +335,7 @@ class _Guest:
                 for mount in own[each.container_id].mounts
             )
         )
-        writers = await self._store.volume_writers.of_volumes({each.volume_id for each in missed})
-        allowed = {WriterChange(each, "stop") for each in own}
-        allowed.update(WriterChange(each.container_id, "missed") for each in writers)
-        changes = tuple(each for each in command.changes if each in allowed)
-        return replace(command, changes=changes, missed=missed)
+        return replace(command, changes=(), missed=missed)
 
     async def _mounted(
         self, volume_id: str, grants: list[Grant], *, writes: bool

@@ -76,17 +76,12 @@ class WriterList:
             volume_ids=tuple({row.volume_id for row in rows}),
             only=tuple(ids),
             wait_s=LOOK_S,
-            commits_busy=True,
         )
         if (answer := await self.commits.ask(host_id, question)) is None:
             is_overdue = self.commits.silent_s(host_id) > ENDED_SILENT_S
             ended = {row.container_id for row in rows if row.state == "ended" and is_overdue}
             return [WriterChange(each, "lost") for each in sorted(ended)]
-        closed = {row.container_id for row in rows if row.state != "open"} - set(answer.open_ids)
-        lifted = {row.container_id for row in rows if row.fence == "until_commit"}
-        lifted -= {each.container_id for each in answer.outstanding}
-        changes = [WriterChange(each, "closed") for each in sorted(closed)]
-        return changes + [WriterChange(each, "lifted") for each in sorted(lifted)]
+        return [WriterChange(each, "closed") for each in ids if each not in answer.open_ids]
 
     async def _propose(self, changes: Sequence[WriterChange]) -> None:
         if changes:

@@ -10,6 +10,9 @@ from hostd.migrations.sql import run_script
 _TABLES: Final = """
 ALTER TABLE job_attempts ADD COLUMN has_collided INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE volume_writers DROP COLUMN overtaken_at;
+DROP INDEX volume_writers_by_volume;
+ALTER TABLE volume_writers DROP COLUMN fence;
+CREATE INDEX volume_writers_by_volume ON volume_writers (volume_id);
 """
 
 

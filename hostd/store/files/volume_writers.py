@@ -1,12 +1,7 @@
 """The list of each versioned volume's open writers, for all kinds of work.
 
-A container is listed from its placement until its host has made its last commit. The list has two
-uses. Work that starts asks the hosts of these writers for outstanding commits
-(``runtime/volumes/writers/``). And an order to stop sets a *fence* in the writer's rows.
-
-The first commit of anybody else after that order *overtakes* the writer, and leaves the version
-before it in the row. From then on the state rejects the writer's ordinary commits. Its host makes
-each of them again as a late one, which yields to whatever differs from that version.
+A container is listed from its placement until its host has made its last commit. Work that starts
+asks the hosts of these writers for outstanding commits (``runtime/volumes/writers/``).
 
 The commands of jobs and volumes are older than these tables, so they use them from their schema on.
 """
@@ -14,7 +9,7 @@ The commands of jobs and volumes are older than these tables, so they use them f
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, Literal, NamedTuple
 
 import msgspec
@@ -30,10 +25,9 @@ CREATE TABLE volume_writers (
     host_id       TEXT NOT NULL,
     title         TEXT NOT NULL,                 -- the work as people know it, such as "job train"
     state         TEXT NOT NULL DEFAULT 'open',  -- WriterState
-    fence         TEXT NOT NULL DEFAULT '',      -- WriterFence
     PRIMARY KEY (container_id, volume_id)
 ) STRICT, WITHOUT ROWID;
-CREATE INDEX volume_writers_by_volume ON volume_writers (volume_id, fence);
+CREATE INDEX volume_writers_by_volume ON volume_writers (volume_id);
 CREATE TRIGGER writers_go_with_volume AFTER DELETE ON objects WHEN old.kind = 'volume' BEGIN
     DELETE FROM volume_writers WHERE volume_id = old.id;
 END;
@@ -52,24 +46,12 @@ END;
 WriterState = Literal["open", "ended", "lost"]
 """An open writer may still run. One that has ended may have a commit left, and so may one that the
 leader has lost, but nobody waits for that while its host is away."""
-WriterFence = Literal["", "stop", "cancel", "until_commit"]
-"""A fence of ``stop`` lasts. One of ``until_commit`` is lifted once the writer's host has committed
-what ended work has written there. A function's container outlives a cancelled input, so ``cancel``
-turns into that when the input has ended."""
-WriterEvent = Literal[
-    "open", "ended", "lost", "stop", "cancel", "cancel_ended", "missed", "lifted", "closed"
-]
-"""A writer is ``missed`` when other work goes on without its files."""
+WriterEvent = Literal["open", "ended", "lost", "closed"]
 
 _EVENTS: Final[dict[WriterEvent, str]] = {
     "open": "UPDATE volume_writers SET state = 'open' WHERE",
     "ended": "UPDATE volume_writers SET state = 'ended' WHERE",
     "lost": "UPDATE volume_writers SET state = 'lost' WHERE",
-    "stop": "UPDATE volume_writers SET fence = 'stop' WHERE",
-    "cancel": "UPDATE volume_writers SET fence = 'cancel' WHERE fence != 'stop' AND",
-    "missed": "UPDATE volume_writers SET fence = 'until_commit' WHERE fence = '' AND",
-    "cancel_ended": "UPDATE volume_writers SET fence = 'until_commit' WHERE fence = 'cancel' AND",
-    "lifted": "UPDATE volume_writers SET fence = '' WHERE fence = 'until_commit' AND",
     "closed": "DELETE FROM volume_writers WHERE state != 'open' AND",
 }
 _LIST: Final = """
@@ -78,7 +60,7 @@ SELECT ?1, id, ?2, ?3 FROM objects
 WHERE id IN (SELECT value FROM json_each(?4)) AND id NOT IN (SELECT volume_id FROM live_volumes)
 """
 _MOUNTS_OF_ATTEMPT: Final = """
-SELECT a.host_id, a.stop,
+SELECT a.host_id,
     coalesce('job ' || j.name, json_extract(o.needs, '$.held.kind') || ' '
         || coalesce(nullif(json_extract(o.needs, '$.held.name'), ''), a.container_id)),
     coalesce(json_extract(j.program, '$.mounts'), json_extract(o.needs, '$.mounts'), '[]')
@@ -128,22 +110,14 @@ def list_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) -> None:
     if not container_ids:
         return
     for container_id in container_ids:
-        for host_id, stop, title, mounts in db.execute(
-            _MOUNTS_OF_ATTEMPT, (container_id,)
-        ).fetchall():
+        for host_id, title, mounts in db.execute(_MOUNTS_OF_ATTEMPT, (container_id,)).fetchall():
             volume_ids = tuple(
                 each["volume_id"]
                 for each in msgspec.json.decode(mounts)
                 if "volume_id" in each and not each.get("read_only")
             )
             if volume_ids:
-                event: WriterEvent = "open" if stop is None else "stop"
-                record_changes(db, [WriterChange(container_id, event, host_id, title, volume_ids)])
-
-
-def fence_attempts(db: sqlite3.Connection, container_ids: Iterable[str]) -> None:
-    """Fence attempts that have just been ordered to stop."""
-    record_changes(db, [WriterChange(each, "stop") for each in container_ids])
+                record_changes(db, [WriterChange(container_id, "open", host_id, title, volume_ids)])
 
 
 def end_attempts(db: sqlite3.Connection, outcomes: Sequence[tuple[str, str]]) -> None:
@@ -176,7 +150,7 @@ def _json(value: object) -> str:
 
 DOMAIN = Domain(tables=TABLES, commands={ChangeWriters: _change})
 
-_SELECT: Final = "SELECT container_id, volume_id, host_id, title, state, fence FROM volume_writers"
+_SELECT: Final = "SELECT container_id, volume_id, host_id, title, state FROM volume_writers"
 
 
 class WriterRow(NamedTuple):
@@ -187,7 +161,6 @@ class WriterRow(NamedTuple):
     host_id: HostId
     title: str
     state: WriterState
-    fence: WriterFence
 
 
 class MissedRow(NamedTuple):
@@ -210,8 +183,8 @@ class VolumeWriters:
         return await self._select(where, _json(list(volume_ids)))
 
     async def unsettled(self) -> list[WriterRow]:
-        """Return the rows that must be closed or lifted as soon as their hosts confirm it."""
-        return await self._select("state != 'open' OR fence = 'until_commit'")
+        """Return the rows that must be closed as soon as their hosts confirm it."""
+        return await self._select("state != 'open'")
 
     async def of_functions(self) -> list[WriterRow]:
         """Return the open writers that are no attempts of lasting work."""

@@ -16,7 +16,7 @@ from hostd.model.jobs import StopCause
 from hostd.store import sandboxes
 from hostd.store.change import Change, Domain
 from hostd.store.cloud.guests import Grant
-from hostd.store.files.volume_writers import fence_attempts, list_attempts
+from hostd.store.files.volume_writers import list_attempts
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -97,7 +97,6 @@ def _stop(db: sqlite3.Connection, _index: int, command: StopAttempt) -> None:
         " WHERE container_id = ?1 AND job_id = ?1 AND ended_at_us = 0 AND stop IS NULL",
         (command.id, command.cause, command.reason),
     )
-    fence_attempts(db, [command.id])
 
 
 def _note_isolation(db: sqlite3.Connection, _index: int, command: NoteIsolation) -> None:

@@ -23,7 +23,7 @@ from hostd.store.files.attempt_files import is_saved_with_gang, record_ends, rec
 from hostd.store.files.attempt_results import record_results
 from hostd.store.files.fences import fence_lost_attempts
 from hostd.store.files.gang_files import record_gang_successes, record_rank_ends
-from hostd.store.files.volume_writers import end_attempts, fence_attempts, list_attempts
+from hostd.store.files.volume_writers import end_attempts, list_attempts
 from hostd.store.work.job_import_times import ImportTime, record_import_times
 from hostd.store.work.job_volumes import MountedVersion, record_versions
 
@@ -302,7 +302,6 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
         command.stops,
     )
     list_attempts(db, [each.container_id for each in command.attempts])
-    fence_attempts(db, (container_id for container_id, _, _ in command.stops))
     _end(db, command.ends, command.at_us)
     record_gang_successes(db, command.settled, command.at_us)
     db.executemany(

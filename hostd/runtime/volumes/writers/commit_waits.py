@@ -16,7 +16,7 @@ from hostd.model.conflicts import path_text
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion, OutstandingCommit
 from hostd.shared.units import spell_duration
 from hostd.store import Store
-from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
+from hostd.store.files.volume_writers import ChangeWriters, MissedCommits
 
 log = get_logger(__name__)
 
@@ -67,7 +67,7 @@ class CommitWaits:
             text = await self._missed_text([each for each in missed if each.volume_id == volume_id])
             rows.append(MissedCommits(question.asker, volume_id, text))
             notify(f"warning: {text}")
-        await self._record(rows, missed)
+        await self._record(rows)
 
     async def before_read(self, volume_id: str) -> str:
         """Wait on behalf of a client. Return a warning if the volume still lacks files."""
@@ -75,9 +75,8 @@ class CommitWaits:
         return await self._missed_text(missed) if missed else ""
 
     async def before_change(self, volume_id: str) -> None:
-        """Wait on behalf of a client, whose change no commit of ended work may undo."""
-        missed = await self._wait(CommitsQuestion(volume_ids=(volume_id,)), CLIENT_WAIT_S)
-        await self._record((), missed)
+        """Wait on behalf of a client, whose change must not come before the commits of ended work."""
+        await self._wait(CommitsQuestion(volume_ids=(volume_id,)), CLIENT_WAIT_S)
 
     async def _wait(
         self,
@@ -102,17 +101,11 @@ class CommitWaits:
                 await asyncio.sleep(SILENT_PAUSE_S)
             question = replace(question, only=tuple({each.container_id for each in left}))
 
-    async def _record(
-        self, rows: Sequence[MissedCommits], missed: Sequence[OutstandingCommit]
-    ) -> None:
-        # Files that come after all must not replace what this work is about to write.
-        fences = tuple(WriterChange(each.container_id, "missed") for each in missed)
-        if not (rows or fences):
+    async def _record(self, rows: Sequence[MissedCommits]) -> None:
+        if not rows:
             return
         try:
-            await self._store.propose(
-                ChangeWriters(at_us=now_us(), changes=fences, missed=tuple(rows))
-            )
+            await self._store.propose(ChangeWriters(at_us=now_us(), missed=tuple(rows)))
         except Error as error:
             log.warning("the state does not know that a volume lacks files", why=str(error))
 

@@ -42,8 +42,6 @@ class CommitsQuestion(msgspec.Struct, frozen=True, kw_only=True):
     """The answer may take so long, if commits are under way."""
     awaits_exits: bool = True
     """A function's container that is being stopped counts, with what its exit hooks write."""
-    commits_busy: bool = False
-    """A function's container commits its answered inputs' files although it runs further inputs."""
 
 
 class OutstandingCommit(msgspec.Struct, frozen=True, kw_only=True):
