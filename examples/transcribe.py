@@ -43,8 +43,6 @@ class Whisper:
         import soundfile
         import soxr
 
-        if not os.path.exists(f"/recordings/{path}"):
-            recordings.reload()  # This container is older than the upload.
         samples, rate = soundfile.read(f"/recordings/{path}", dtype="float32", always_2d=True)
         mono = soxr.resample(samples.mean(axis=1), rate, SAMPLE_RATE)
         # Whisper needs timestamps to go on beyond its first 30 seconds.

@@ -83,7 +83,7 @@ class Mounts:
         for mount, place in self._volumes.items():
             with _refused(mount.path):
                 volume = attachments.volume(container.id, mount.volume_id)
-                await volume.show_at(place, is_propagated=self._is_propagated)
+                await volume.show_at(place)
         if self._volumes:
             with rootfs.opened(root.path) as root_fd:
                 await asyncio.to_thread(rootfs.make_directory, root_fd, cwd, owner=root.owner_id)
@@ -108,7 +108,7 @@ class Mounts:
                     LiveMount, own, _plain(mount.path), is_mounted=True
                 )
             volume = attachments.volume(container.id, mount.volume_id)
-            volume.shown_at(self._volumes[mount], is_propagated=self._is_propagated)
+            volume.shown_at(self._volumes[mount])
 
     async def mount_image(self, path: str, image: ImageId) -> None:
         """Show an image at a path, writable, in place of one that is there.

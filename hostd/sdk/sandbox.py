@@ -372,10 +372,10 @@ class Sandbox(Shareable):
 
     @both_waiting
     def reload_volumes(self) -> Steps[None]:
-        """Let it see what others committed to its volumes.
+        """Let it see what others committed to its volumes, as each new command does anyway.
 
         Raises:
-            RuntimeError: a file of one is open there; the text names it.
+            RuntimeError: a file that others have changed is open for writing there.
         """
         try:
             yield from ask_sandbox_steps(

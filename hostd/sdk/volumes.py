@@ -110,11 +110,11 @@ class VolumeVersion:
 class Volume(StoredObject):
     """Files under a name, for functions as ``volumes={"/data": volume}`` and for clients.
 
-    A container works on its own view. What it writes is committed every few seconds and at its end,
-    and by ``commit``; it sees what others committed when it starts and after ``reload``. When
-    several write one file, the last commit wins.
+    A container works on its own view. Each input sees the files of all calls that had returned when
+    it was sent, and its own files are committed before it returns. When two writers change one file
+    at the same time, the first commit wins and the other's work fails, unless both hold a lock.
 
-    A live volume is one directory for all containers instead, and needs neither call.
+    A live volume is one directory for all containers instead.
     """
 
     _kind = "volume"
@@ -201,7 +201,7 @@ class Volume(StoredObject):
     def commit(self) -> None:
         """In a container: make what it wrote durable, and visible to others from now on.
 
-        A build step commits when it ends.
+        An input commits by itself when it returns, and a job or a build step when it ends.
         """
         if "HOSTD_BUILD_STEP" not in os.environ:
             self._ask("POST", self._path("commit"))
@@ -211,7 +211,8 @@ class Volume(StoredObject):
         """In a container: see what others committed. Its own changes are committed first.
 
         Raises:
-            RuntimeError: a file of the volume is open; the text names it.
+            RuntimeError: a file that others have changed is open for writing here, or another
+                writer has changed one of this container's files first. The text names the file.
         """
         from hostd.sdk.asking import RELOAD_WAIT_S, ask
 

@@ -43,6 +43,9 @@ class FakeContainer:
         self.pid: int | None = 4_711
         self.inputs: dict[int, bytes] = {}
         """Sent and not answered, in order."""
+        self.committing: dict[int, bytes] = {}
+        """They have returned, and their answers wait for ``commit``."""
+        self.floors: list[dict[str, int] | None] = []
         self.ids: dict[int, str] = {}
         """Of all inputs, by token."""
         self.sent: list[bytes] = []
@@ -77,6 +80,7 @@ class FakeContainer:
         self.ids[token] = entry.input_id
         self.sent.append(entry.payload)
         self.methods.append(entry.method)
+        self.floors.append(entry.floors)
         if not entry.goes_on:
             self.batches.append(len(self.sent))
         if self.on_input is not None:
@@ -84,7 +88,9 @@ class FakeContainer:
 
     @property
     def held(self) -> dict[int, HeldInput]:
-        return {token: HeldInput(token, self.ids[token], 0) for token in self.inputs}
+        return {
+            token: HeldInput(token, self.ids[token], 0) for token in self.committing | self.inputs
+        }
 
     def print_stacks(self) -> None:
         for text in self.stacks:
@@ -146,12 +152,26 @@ class FakeContainer:
     ) -> None:
         """Answer the input that runs; by default with its own payload."""
         key = self.token if token is None else token
+        if self.committing:  # Answers leave in their order.
+            self.commit()
         payload = self.inputs.get(key, b"")
         if status != "yield":
             self.inputs.pop(key, None)
         values = fields or ((payload,) if status in ("ok", "yield") else ())
         timings = InputTimings(run_us=run_us, is_retiring=self.is_retiring)
         self.events.input_output(self.id, key, status, values, timings)
+
+    def return_before_commit(self) -> None:
+        """End the input that runs, and keep its answer back."""
+        token = self.token
+        self.committing[token] = self.inputs.pop(token)
+        self.events.input_ended(self.id, token, InputTimings(run_us=5_000))
+
+    def commit(self, problem: bytes = b"") -> None:
+        """Release the answers that were kept back, or fail them."""
+        answers, self.committing = self.committing, {}
+        for token, payload in answers.items():
+            self.answer(*(("failed", problem) if problem else ("ok", payload)), token=token)
 
     def raise_error(self, kind: str = "ValueError", text: str = "no", run_us: int = 5_000) -> None:
         self.answer("raised", kind.encode(), text.encode(), b"traceback", b"", run_us=run_us)
@@ -161,7 +181,7 @@ class FakeContainer:
 
     def exit(self, error: Error | None = None, summary: str = "exit code 0") -> None:
         self.has_exited = True
-        self.inputs = {}
+        self.inputs, self.committing = {}, {}
         self.events.container_exited(self.id, error, summary)
 
 

@@ -257,6 +257,19 @@ class SchedulerLaws(RuleBasedStateMachine):
             container.answer(status, run_us=run_us, token=token)  # type: ignore[arg-type]
 
     @rule(number=any_number)
+    def input_returns_before_its_commit(self, number: int) -> None:
+        def runs(each: FakeContainer) -> bool:
+            return bool(each.inputs) and not each.function.spec.is_generator
+
+        if (container := self.pick(number, runs)) is not None:
+            container.return_before_commit()
+
+    @rule(number=any_number, problem=st.sampled_from([b"", b'{"code":"conflict","detail":"x"}']))
+    def commit_ends(self, number: int, problem: bytes) -> None:
+        if (container := self.pick(number, lambda each: bool(each.committing))) is not None:
+            container.commit(problem)
+
+    @rule(number=any_number)
     def input_raises(self, number: int) -> None:
         container = self.pick(number, lambda each: bool(each.inputs))
         if container is not None:
@@ -428,6 +441,7 @@ class SchedulerLaws(RuleBasedStateMachine):
             elif not container.is_ready:
                 container.ready()
             else:
+                container.commit()
                 self.answer_what_need_not_wait(container)
         self.results_arrive()
         self.one.timers.advance(0.5)

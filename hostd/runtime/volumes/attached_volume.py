@@ -255,10 +255,9 @@ class AttachedVolume(CommittingVolume):
     def _replace_mount(self, pid: int, new: RootFS, source: Path) -> None:
         read_only = self.mount.read_only
         try:
-            if not self._is_propagated:
-                change_inside(pid, source, target=self.mount.path, how="ro" if read_only else "rw")
+            change_inside(pid, source, target=self.mount.path, how="ro" if read_only else "rw")
             if self._live is not None:
-                self._live.unmount(lazy=not self._is_propagated)
+                self._live.unmount(lazy=True)
                 self._live.mount(new.path, source, read_only=read_only)
         except OSError as error:
             raise _not_reloaded(pid, self.mount.path, error) from error

@@ -115,7 +115,6 @@ class CommittingVolume:
         """One. When a reload broke off there are more, and the container may have any of them."""
         self._roots_made = 0
         self._live: LiveMount | None = None
-        self._is_propagated = False
         self.first_version: tuple[int, ImageId] | None = None
         """The number and image with which the container began; None after an adoption."""
         self.due_at = time.monotonic() + COMMIT_EVERY_S
@@ -144,18 +143,18 @@ class CommittingVolume:
         self._parts.fs.stat_ahead(overlay.root, source, volume=self.mount.volume_id)
         return BindMount(source=source, target=self.mount.path, read_only=self.mount.read_only)
 
-    async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
-        """Mount it there too; if that is propagated, the container needs no bind. OSError."""
+    async def show_at(self, place: LiveMount) -> None:
+        """Mount it below a sandbox's root too, where the file API and gVisor see it. OSError."""
         (overlay,) = self._overlays
-        self.shown_at(place, is_propagated=is_propagated)
+        self.shown_at(place)
         source = await asyncio.to_thread(self._source, overlay)
         await asyncio.to_thread(
             place.mount, overlay.root.path, source, read_only=self.mount.read_only
         )
 
-    def shown_at(self, place: LiveMount, *, is_propagated: bool) -> None:
+    def shown_at(self, place: LiveMount) -> None:
         """It is mounted there too, and reloads must see to that."""
-        self._live, self._is_propagated = place, is_propagated
+        self._live = place
 
     async def adopt(self, roots: Sequence[str]) -> bool:
         """Go on with what an earlier daemon mounted, among these roots; False: it is lost."""

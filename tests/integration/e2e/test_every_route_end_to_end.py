@@ -187,7 +187,7 @@ def test_what_is_not_forbidden_is_allowed(lab):
             if request.key in done and request.key.endswith(("/sandboxes", "/run", "{function}")):
                 continue  # Each starts a container.
             status, problem = lab.send(who, request)
-            is_of_code = request.key.endswith(("/commit", "/reload", "/web-relay"))
+            is_of_code = request.key.endswith(("/commit", "/reload", "/volume-sync", "/web-relay"))
             assert status not in ((401, 500) if is_of_code else (401, 403, 500)), problem
             done |= {request.key} if status < 400 else set()
     assert len(done) > 30

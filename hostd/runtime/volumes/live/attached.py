@@ -181,12 +181,12 @@ class AttachedLiveVolume:
             )
         return spec
 
-    async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
+    async def show_at(self, place: LiveMount) -> None:
         """Mount it below a sandbox's root too, where the file API sees it."""
         shown = self._shown
         await self._in_thread(partial(place.mount, shown, shown, read_only=self.mount.read_only))
 
-    def shown_at(self, place: LiveMount, *, is_propagated: bool) -> None:
+    def shown_at(self, place: LiveMount) -> None:
         """Do nothing, since the mount is never replaced."""
 
     async def commit(self) -> int:

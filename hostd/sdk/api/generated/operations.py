@@ -313,6 +313,7 @@ OPERATIONS = {
     "stop_workspace": "POST /api/v1/workspaces/{}/stop",
     "submit_job": "POST /api/v1/jobs",
     "submit_slurm_job": "POST /api/v1/slurm/jobs",
+    "sync_volumes": "POST /api/v1/volume-sync",
     "tag_sandbox": "PUT /api/v1/sandboxes/{}/tags",
     "take_items": "POST /api/v1/queues/{}/take",
     "take_restored": "POST /api/v1/backups/restore",
