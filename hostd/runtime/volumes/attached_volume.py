@@ -18,11 +18,12 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from hostd.errors import ConflictError, Error, InvalidError
 from hostd.fs import Node, RootFS
+from hostd.fs.following.steps import Step
 from hostd.fs.ownership import Owner
 from hostd.ids import ImageId
 from hostd.log import get_logger
@@ -81,6 +82,8 @@ class AttachedVolume(CommittingVolume):
         self._standstill: Standstill | None = None
         self._remount_at_s = 0.0
         self._reached = 0
+        """The container has had all changes up to this version."""
+        self._has_left_steps = False
         self._followers: dict[VolumeOverlay, Follower] = {}
         self._watched: dict[VolumeOverlay, WatchedLayer] = {}
         self._is_settled = False
@@ -159,7 +162,15 @@ class AttachedVolume(CommittingVolume):
         if version is None or newest() < version:
             await self._parts.writer.wait_current()
         if self.is_behind(newest()):
-            self._refuse(await self._alone(lambda: self._catch_up(self._pid)))
+            self._refuse(await self._alone(self._catch_up_fully))
+
+    async def _catch_up_fully(self) -> Mapping[bytes, str]:
+        obstacles = await self._catch_up(self._pid)
+        if obstacles or not self._has_left_steps or self.is_clean:
+            return obstacles
+        # A file that was only opened or touched here can be replaced once a commit has noted that.
+        await self._commit(is_draft=True)
+        return await self._catch_up(self._pid)
 
     def _refuse(self, obstacles: Mapping[bytes, str]) -> None:
         for path, why in obstacles.items():
@@ -273,6 +284,7 @@ class AttachedVolume(CommittingVolume):
         """Bring the newest version into the container, and return what stands in the way."""
         version, image = await self._newest()
         obstacles: dict[bytes, str] = {}
+        self._has_left_steps = False
         await self._clear_expired()
         for overlay in list(self._overlays):
             follower = await self._follower_of(overlay)
@@ -289,12 +301,21 @@ class AttachedVolume(CommittingVolume):
                     "they are so many that the volume must be mounted anew, which waits until"
                     f" {path_text(user) or self.mount.path} is no longer in use"
                 )
-            outcome = await follower.apply(steps, image, lambda: not self._is_closing)
-            if not outcome.left:
+            wanted = [each for each in steps if not self._removes_mount_point(each)]
+            outcome = await follower.apply(wanted, image, lambda: not self._is_closing)
+            self._has_left_steps |= bool(outcome.left)
+            if not outcome.left and len(wanted) == len(steps):
                 overlay.committed.seen = version
-                self._reached = max(self._reached, self._seen)
             obstacles |= outcome.obstacles
+        if not self._has_left_steps:
+            self._reached = max(self._reached, version)
         return obstacles
+
+    def _removes_mount_point(self, step: Step) -> bool:
+        """A mount of a deleted directory would never show the one that is made in its place."""
+        if step.new is not None or not self.mount.sub_path:
+            return False
+        return PurePosixPath("/", self.mount.sub_path).is_relative_to(os.fsdecode(step.path))
 
     async def _remounted(self, pid: int) -> bool:
         """Replace the overlay if no program can notice that, and return whether it was done."""

@@ -72,6 +72,8 @@ class Lab:
         self.run = hostd_run = self.app.function(name="run", **options)(run)
         self.other = self.app.function(name="other", **options)(run)
         self.read = self.app.function(name="read", **read_only)(read)
+        part = options | {"volumes": {"/part": volume.with_mount_options(sub_path="some/part")}}
+        self.in_part = self.app.function(name="in_part", **part)(run)
         self.write = self.app.function(name="write", **options | {"max_containers": 3})(write)
         self.drive = self.app.function(name="drive", **options)(drive)
         self.count = self.app.function(name="count", **options)(count)
@@ -119,6 +121,16 @@ def test_an_input_of_a_lazy_map_sees_what_has_returned_since_the_map_began(lab):
     for text, _ in lab.read.map(paths()):
         results.append(text)
     assert results == ["0", "1", "2"]
+
+
+def test_a_mounted_directory_that_others_delete_and_make_again_shows_its_new_files(lab):
+    look = "out = os.listdir('/part')"
+    put(lab.volume, "some/part/old", b"")
+    assert lab.in_part.remote(look) == ["old"]
+    lab.volume.remove_file("some", recursive=True)
+    assert lab.in_part.remote(look) == []
+    put(lab.volume, "some/part/new", b"")
+    assert lab.in_part.remote(look) == ["new"]
 
 
 def test_a_generators_value_comes_after_its_file(lab):

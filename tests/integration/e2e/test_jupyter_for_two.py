@@ -17,6 +17,7 @@ SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
 def test_each_gets_their_own_and_its_address_outlasts_the_daemon(daemon, program, forwards):
     built = daemon.hostctl("build", f"{program(JUPYTER, 'lab.py')}::lab", "--name", "lab")
     assert built.returncode == 0, built.stderr
+    assert daemon.hostctl("image", "share", "lab").returncode == 0
 
     def jupyter(who):
         done = who.run("jupyter", "--image", "lab", "--json")
