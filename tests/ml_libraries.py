@@ -67,3 +67,14 @@ def further_trainers() -> Path:
         subprocess.run([*pip, *packages], check=True, timeout=1_800)
 
     return kept("further-trainers", (packages, DEBIAN_PYTHON), make)
+
+
+def data_libraries() -> Path:
+    """A directory for the PYTHONPATH with the libraries of a data team."""
+    packages = ("pyarrow", "duckdb", "deltalake", "huggingface_hub")
+
+    def make(top: Path) -> None:
+        pip = [python_of_default_image(), "-m", "pip", "install", "--quiet", "--target", str(top)]
+        subprocess.run([*pip, *packages], check=True, timeout=1_800)
+
+    return kept("data-libraries", (packages, DEBIAN_PYTHON), make)

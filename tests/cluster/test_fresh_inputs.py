@@ -12,7 +12,7 @@ from hostd.sdk.client import Client
 from tests.cluster.guests import lab_with_guests
 from tests.cluster.jobs import host_id_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 PLACES = ("follower", "real")
 LARGE = 2 << 20

@@ -1,5 +1,7 @@
 """Secrets, dicts, queues and volumes in real containers."""
 
+from pathlib import Path
+
 import pytest
 
 import hostd
