@@ -1,4 +1,4 @@
-"""Every write is readable, was replaced by somebody who had seen it, or was reported.
+"""Every write is readable, was replaced by somebody who had seen it, or belongs to failed work.
 
 Every third story has a live volume, in which nothing may need a report.
 """
@@ -13,7 +13,12 @@ from tests.support.file_story import LiveStory, Story
 from tests.support.seeds import first_seed
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.takes_turns]
+pytestmark = [
+    pytest.mark.own_python,
+    pytest.mark.cluster,
+    pytest.mark.root,
+    pytest.mark.takes_turns,
+]
 FIRST = first_seed("HOSTD_STORY_FIRST")
 EVER_FAILED = (0, 97459173, 212892617)
 """Add the seed of each story that finds a fault. Every run tells these stories again."""

@@ -1,4 +1,4 @@
-"""People who never wait for a save get what a plain directory gives them, or they are told."""
+"""People who never wait for a save get what a plain directory gives them, or their work fails."""
 
 import os
 import shutil
@@ -24,16 +24,7 @@ GUARDS = {
     "change_by_client": {
         "control/objects/volumes.py": "await self.commit_waits.before_change(volume_id)"
     },
-    "cancel_and_resubmit": {
-        "store/volumes.py": (
-            "volume_writers.require_not_overtaken(db, command.volume_id, command.writer)"
-        )
-    },
-    "cancel_for_a_checkpoint": {
-        "runtime/volumes/volumes.py": (
-            "edit.at_stop = await self._tree_at_stop(ImageId(overtaken_at), Tree(edit.seen))"
-        )
-    },
+    "append_at_once": {"fs/saving/merging.py": "self._collide(own, seen, newest, at)"},
     # The refusal covers only the moment until the deletion, which the story may be too slow for.
     "purge": {
         "control/work/logs.py": (

@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import sqlite3
 
 import pytest
 
@@ -70,13 +69,6 @@ class Volume:
         self.wait_for_end(job)
         done = self.lab.try_ctl("logs", job)
         return done.stdout + done.stderr
-
-    def fences(self):
-        """Return the fence of each listed writer."""
-        sql = "SELECT fence FROM volume_writers WHERE volume_id = ?"
-        path = self.lab.host(1).data_dir / "state.db"
-        with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as db:
-            return [fence for (fence,) in db.execute(sql, (self.handle.object_id,))]
 
     def deploy(self, **options):
         """Return a function that runs a shell script, after a reload if it is asked to."""
@@ -224,6 +216,28 @@ def test_a_job_that_is_being_stopped_saves_its_checkpoint_and_replaces_nothing(l
 
 
 @pytest.mark.long
+def test_a_collision_of_a_delayed_last_commit_fails_its_job_without_a_retry(lab, volume):
+    (began, began_at), (go, go_at) = volume.mark("began"), volume.mark("go")
+    script = f"touch {began_at}; until [ -e {go_at} ]; do sleep 0.1; done; echo late >/v/model"
+    job = volume.job(2, script, "--retries", "1")
+    wait_for("its start", began.exists)
+    volume.put("final")
+    host = lab.host(2)
+    lab.cut(2)
+    try:
+        go.touch()
+        wait_for("its failed commit", lambda: [*host.data_dir.glob("rootfs/*-v0-*/unsaved")])
+        host.kill9()
+    finally:
+        lab.heal()
+    host.start()
+    record = volume.wait_for_end(job)
+    assert (record["state"], len(record["attempts"])) == ("failed", 1)
+    assert "changed model first" in " ".join(record["warnings"])
+    assert volume.read() == "final"
+
+
+@pytest.mark.long
 def test_a_job_that_is_cancelled_while_its_host_is_cut_off_replaces_nothing(lab, volume):
     script, began, go = stubborn(volume)
     job = volume.job(2, script)
@@ -252,7 +266,6 @@ def test_a_cancelled_call_replaces_nothing_and_its_container_goes_on_as_before(l
     conflicts = f"/volumes/{volume.handle.object_id}/conflicts"
     wait_for("its commit", lambda: lab.api("GET", conflicts)["items"])
     assert volume.read() == "final"
-    wait_for("the end of its fence", lambda: volume.fences() == [""])
     volume.put("reset")
     assert shell.remote("echo next >/v/model; hostname") == container
     assert volume.read() == "next"

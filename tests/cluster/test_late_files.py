@@ -16,7 +16,11 @@ WRITES_TWICE = """
 [ $HOSTD_ATTEMPT = 1 ] || { cp model began-with; exit 0; }
 echo saved >model
 until [ -e /s/go ]; do sleep 0.1; done
-echo last | tee model /v/contested /v/own; sync model /v/* /v; touch /s/written; sleep 600
+echo last | tee model /v/own; sync model /v/* /v; touch /s/written; sleep 600
+"""
+CONTESTS = """
+touch /s/began; until [ -e /s/go ]; do sleep 0.1; done
+echo last >/v/contested; sync /v/* /v; touch /s/contested; sleep 600
 """
 
 
@@ -80,12 +84,17 @@ def lab():
 
 @pytest.fixture(scope="module")
 def rebooted(lab):
-    """A job whose host lost its power, while somebody else wrote to its volume."""
+    """A job whose host lost its power, while somebody else wrote a file of a second job there."""
+    lab.ctl("volume", "create", "w")
+    places = ("--volume", "w:/v", "--host-dir", f"{lab.shared}:/s")
+    lab.job(2, CONTESTS, "--name", "second", *places)
+    wait_for("its start", (lab.shared / "began").exists)
     job = start_writer(lab, 2)
+    wait_for("its write", (lab.shared / "contested").exists)
     with lab.switched_off(2):
         (lab.work / "contested").write_text("newer\n")
         os.utime(lab.work / "contested", (1, 1))
-        lab.ctl("volume", "put", "v", "contested")
+        lab.ctl("volume", "put", "w", "contested")
     assert files_of(lab, job) == {"model": "last", "began-with": "last"}
     return job
 
@@ -95,7 +104,8 @@ def test_the_save_before_a_reboot_can_still_be_fetched(lab, rebooted):
     assert files_of(lab, rebooted, "--attempt", "1") == wanted
 
 
-def test_a_recovered_change_yields_to_a_newer_commit_and_becomes_a_conflict(lab, rebooted):
+def test_a_recovered_change_collides_with_a_newer_commit_and_fails_its_job(lab, rebooted):
     assert lab.ctl("volume", "get", "v", "own", "-") == "last\n"
-    assert lab.ctl("volume", "get", "v", "contested", "-") == "newer\n"
-    assert "contested" in lab.ctl("volume", "conflicts", "v")
+    wait_for("the failure", lambda: lab.api("GET", "/jobs/second")["state"] == "failed")
+    assert lab.ctl("volume", "get", "w", "contested", "-") == "newer\n"
+    assert "contested" in lab.ctl("volume", "conflicts", "w")

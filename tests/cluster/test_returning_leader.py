@@ -77,7 +77,7 @@ def returned():
         values.close()
         (lab.work / "final").write_text("final\n")
         with volume.batch_upload() as batch:
-            for name in NAMES:
+            for name in GIVEN_UP:
                 batch.put_file(lab.work / "final", name)
         (lab.shared / "write").touch()
         wait_for("the writes", lambda: len([*lab.shared.glob("*/written")]) == len(NAMES))

@@ -305,7 +305,7 @@ def test_commits_go_on_when_no_host_has_the_mounted_version_any_more(lab):
 
     after = change_after_a_lost_store(lab, box, "old")
 
-    assert after == files_in(first) | {"shard-0000": b"changed\n", "late": b"new\n"}
+    assert after == files_in(first) | {"late": b"new\n"}
     assert "first/shard-0000" in lab.ctl("volume", "conflicts", "old")
     assert "shard-0000" in lab.ctl("volume", "ls", "old", "second")
     assert "has been lost from this host's disk" in lab.ctl("logs", box)

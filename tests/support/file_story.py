@@ -1,7 +1,8 @@
 """A seeded story of writers that share a volume, and a plain model of what must be left of it.
 
-Each write is a line that no other write has. To add a step, add a method to ``Story`` and its
-weight to ``STEPS``.
+Each write is a line that no other write has. A plain directory would keep it until somebody
+destroys it on purpose. If the volume lacks it, its writer must have failed, and a conflict must
+have it. To add a step, add a method to ``Story`` and its weight to ``STEPS``.
 """
 
 import io
@@ -14,7 +15,7 @@ from contextlib import suppress
 from urllib.parse import quote
 
 import hostd
-from hostd.errors import NotFoundError, QuotaExceededError
+from hostd.errors import ConflictError, NotFoundError, QuotaExceededError
 from hostd.model.conflicts import RECOVERY
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
@@ -31,6 +32,8 @@ STEPS = {
     "change_in_workspace": 7,
     "change_in_job": 7,
     "change_by_client": 3,
+    "change_in_function": 3,
+    "change_in_map": 2,
     "change_own_files": 2,
     "end_job": 2,
     "let_commits_happen": 2,
@@ -45,7 +48,7 @@ FAULTS = {"fill_disk": 1, "lose_leader": 1, "cut_power": 1, "give_up_host": 1}
 
 
 class Story:
-    """Two workspaces, jobs, an array and a client on a lab of two hosts."""
+    """Two workspaces, jobs, an array, a function and a client on a lab of two hosts."""
 
     is_live = False
 
@@ -56,8 +59,7 @@ class Story:
             f"{type(self).__name__}-{seed}".lower(),
         )
         self.host, self.image, self.log = lab.hosts[0], image, []
-        self.removed = set()
-        """Somebody has deleted or renamed these paths of the volume."""
+        self.function, self.failed_containers = None, set()
         self.host_ids = [host_id_of(each) for each in lab.hosts]
         self.lines = (f"line-{number}" for number in itertools.count())
         self.began_s = time.time()
@@ -86,6 +88,7 @@ class Story:
         print("\n".join(self.log))
         if isinstance(error, KeyboardInterrupt):
             return  # A host may be down, and its error would hide Ctrl-C. The lab ends all work.
+        self.host.hostctl("-y", "app", "stop", self.name)
         for task in self.tasks:
             self.host.hostctl("job", "cancel", task)
         for workspace in self.workspaces:
@@ -111,6 +114,19 @@ class Story:
             self.submit(tasks=1)
         self.change(self.dice.choice(self.tasks), "/data")
 
+    def change_in_function(self):
+        """A warm container sees what a client sees, and commits before it returns."""
+        if not (self.is_live or self.has_quota):
+            present = self.lines_now() - self.destroyed
+            (call,) = self.call_function(1)
+            assert present <= set(call["saw"])
+            if not call["has_failed"]:
+                assert set(call["written"]) - self.destroyed <= self.lines_now()
+
+    def change_in_map(self):
+        if not (self.is_live or self.has_quota):
+            self.call_function(4)
+
     def change_by_client(self):
         """A client works on the newest version, so it has seen the one before its own."""
         removes, line = self.dice.random() < 0.3, next(self.lines)
@@ -120,7 +136,6 @@ class Story:
         with suppress(FileNotFoundError, QuotaExceededError):
             if removes:
                 self.volume.remove_file(path, recursive=True)
-                self.removed.add(path)
             else:
                 with self.volume.batch_upload(force=True) as batch:
                     batch.put_file(io.BytesIO(f"{line}\n".encode()), path)
@@ -254,20 +269,25 @@ class Story:
 
     def wait_for_work(self, running):
         wait_for("both hosts", lambda: all(map(self.lab.is_whole, self.lab.hosts)))
-        for each in running:
-            wait_for(
-                f"the adoption of {each}",
-                lambda each=each: (
-                    not self.host.hostctl("exec", each, "true", stdin=subprocess.DEVNULL).returncode
-                ),
-            )
+        for each in list(running):
+            wait_for(f"the adoption of {each}", lambda each=each: self.runs_or_has_failed(each))
+
+    def runs_or_has_failed(self, work):
+        """The recovered files of a job may collide, and then it does not start again."""
+        if work in self.tasks and self.ask("GET", f"/jobs/{work}")["state"] == "failed":
+            self.tasks.remove(work)
+            return True
+        return not self.host.hostctl("exec", work, "true", stdin=subprocess.DEVNULL).returncode
 
     # --- what is left ------------------------------------------------------------------------------
 
     def wait_until_workspaces_see_the_volume(self):
         if self.has_quota:
             self.switch_quota()
-        for container in map(self.enter, self.workspaces):
+        containers = list(map(self.enter, self.workspaces))
+        for container in containers:  # This commits, and so decides the workspace's collisions.
+            self.run("exec", container, "--", "hostctl", "volume", "ls", self.name)
+        for container in containers:
             wait_for(
                 f"{container} has the volume's files",
                 lambda at=container: self.lines_at(at, "/data") == self.lines_in("/"),
@@ -282,30 +302,26 @@ class Story:
         return self.written - readable - self.lines_in("/") - self.destroyed - self.reported()
 
     def reported(self):
-        """Return the lines of the conflicts of which both writers are warned."""
-        conflicts = self.ask("GET", f"{self.route}/conflicts")["items"]
+        """Return the lines of the conflicts whose writers have failed."""
         lines = set()
-        for each in conflicts:
+        for each in self.ask("GET", f"{self.route}/conflicts")["items"]:
             self.log.append(f"conflict {each}")
-            parties = [each["written_by"]]
-            if each["kind"] != "over_quota" and not self.has_yielded_to_a_deletion(each):
-                parties.append(each["lost_to"])
-            if all(map(self.is_warned, parties)):
+            if each["kind"] != "not_deleted" and self.has_failed(each):
                 lines |= self.lines_of(each["path"], f"conflict={each['id']}")
         return lines
 
-    def has_yielded_to_a_deletion(self, conflict):
-        """Such a conflict has no second writer, and whoever deleted the file has lost nothing."""
-        was_removed = any(f"{conflict['path']}/".startswith(f"{each}/") for each in self.removed)
-        return conflict["kind"] == "late" and was_removed and not conflict["lost_to"]["owner"]
-
-    def is_warned(self, author):
-        if author["title"] == RECOVERY.title:
-            return True
-        if not (work := author["work_id"]):
-            return bool(author["owner"])  # A client's user gets a notification.
-        shown = self.ask("GET", f"/{'workspaces' if work.startswith('ws-') else 'jobs'}/{work}")
-        return any(f"volume conflicts {self.name}" in text for text in shown["warnings"])
+    def has_failed(self, conflict):
+        if conflict["lost_to"]["title"] == RECOVERY.title:
+            return True  # The file has shrunk, and this is the copy from before the power cut.
+        work, container = (conflict["written_by"][key] for key in ("work_id", "container_id"))
+        if work.startswith("ws-"):  # A workspace has no result that could fail.
+            warnings = self.ask("GET", f"/workspaces/{work}")["warnings"]
+            return any(f"volume conflicts {self.name}" in text for text in warnings)
+        if work == container:
+            return container in self.failed_containers
+        attempts = self.ask("GET", f"/jobs/{work}")["attempts"]
+        (outcome,) = (each["outcome"] for each in attempts if each["container_id"] == container)
+        return outcome in ("failed", "lost")
 
     # --- how it is done ----------------------------------------------------------------------------
 
@@ -349,24 +365,70 @@ class Story:
                 ),
             )
 
-    def change(self, container, top):
+    def random_changes(self):
         steps = []
         for verb in self.dice.choices(["write", "append", "rename", "delete"], [3, 5, 1, 1], k=3):
             names = FILES + DIRECTORIES * 2 * (verb in ("rename", "delete"))
             steps.append(
                 (verb, self.dice.choice(names), next(self.lines), self.dice.choice((0, 3_000)))
             )
-        said = self.run("exec", container, "--", "python", "-c", WRITER, top, json.dumps(steps))
+        return json.dumps(steps)
+
+    def change(self, container, top):
+        steps = self.random_changes()
+        said = self.run("exec", container, "--", "python", "-c", WRITER, top, steps)
         self.log.append(f"  {container} {top} {steps}: {said}")
         written, destroyed = json.loads(said)
         self.written.update(written)
         self.destroyed.update(destroyed)
-        if top == "/data":
-            self.removed.update(path for verb, path, *_ in steps if verb in ("rename", "delete"))
+
+    def deploy(self):
+        """The function reports through a host directory, since a failed input returns nothing."""
+        app, program = hostd.App(self.name), WRITER
+        volumes = {"/data": self.volume, "/s": hostd.HostDirectory(str(self.lab.shared))}
+
+        @app.function(serialized=True, cpu=0.1, volumes=volumes, max_containers=2)
+        def change(report, steps):
+            import os
+            import pathlib
+            import sys
+
+            files = [each for each in pathlib.Path("/data").rglob("*") if each.is_file()]
+            saw = [line for each in files for line in each.read_text().split()]
+            said = subprocess.check_output([sys.executable, "-c", program, "/data", steps])
+            found = dict(zip(("written", "destroyed"), json.loads(said), strict=True))
+            found |= {"saw": saw, "container": os.environ["HOSTD_CONTAINER_ID"]}
+            pathlib.Path("/s", report).write_text(json.dumps(found))
+
+        app.deploy(client=self.host.client())
+        return change
+
+    def call_function(self, count):
+        self.function = self.function or self.deploy()
+        reports = [f"{self.name}-{next(self.lines)}" for _ in range(count)]
+        steps = [self.random_changes() for _ in reports]
+        calls = []
+        for number, error in enumerate(self.function.map(reports, steps, return_exceptions=True)):
+            assert error is None or isinstance(error, ConflictError), error
+            call = json.loads((self.lab.shared / reports[number]).read_text())
+            self.log.append(f"  {steps[number]}: {call} {error}")
+            self.written.update(call["written"])
+            self.destroyed.update(call["destroyed"])
+            if error is not None:
+                self.failed_containers.add(call["container"])
+            calls.append(call | {"has_failed": error is not None})
+        return calls
 
     def lines_at(self, container, *places):
         script = 'find "$@" -type f -exec cat {} + 2>/dev/null; true'
         return set(self.run("exec", container, "--", "sh", "-c", script, "sh", *places).split())
+
+    def lines_now(self):
+        """Return the lines of the newest version. A background commit may move a listed file."""
+        for _ in range(5):
+            with suppress(NotFoundError):
+                return self.lines_in("/")
+        return self.lines_in("/")
 
     def lines_in(self, path, query=""):
         listed = self.ask("GET", f"{self.route}/files?recursive=1&path={quote(path)}&{query}")

@@ -1,7 +1,8 @@
 """A seeded story of impatient people, whose steps run in a volume and in a plain directory alike.
 
 They queue jobs without dependencies, cancel, resubmit and purge, and they never wait for a save.
-The plain directory runs one step after the other. Whatever differs must have been reported.
+The plain directory runs one step after the other. Whatever differs must be the work of a job that
+has failed, and whose files can be fetched.
 """
 
 import itertools
@@ -25,6 +26,7 @@ STEPS = {
     "change_by_client": 2,
     "cancel_and_resubmit": 2,
     "cancel_for_a_checkpoint": 1,
+    "append_at_once": 1,
     "purge": 1,
 }
 
@@ -36,7 +38,6 @@ class Difference:
     what: str
     plain: object
     found: object
-    is_reported: bool = False
 
 
 class ImpatientStory:
@@ -65,7 +66,7 @@ class ImpatientStory:
         self.stack.close()
 
     def tell(self, steps):
-        """Take these steps, and return the differences of which nobody was told."""
+        """Take these steps, and return the differences."""
         for step in steps:
             self.log.append(step)
             getattr(self, step)()
@@ -74,7 +75,7 @@ class ImpatientStory:
         self.lab.ctl("volume", "get", self.name, "/", got)
         self.compare("the volume", files_in(self.plain), files_in(got))
         self.log += map(str, self.differences)
-        return [each for each in self.differences if not each.is_reported]
+        return self.differences
 
     def random_steps(self, length):
         return self.dice.choices(list(STEPS), list(STEPS.values()), k=length)
@@ -119,16 +120,29 @@ class ImpatientStory:
         wait_for("both hosts", lambda: all(map(self.lab.is_whole, self.lab.hosts)))
 
     def cancel_for_a_checkpoint(self):
-        """The checkpoint replaces a file that came before the order, and spares a later one."""
+        """The checkpoint of a grace period is committed, also after others have written."""
         path, other = self.dice.sample(FILES, 2)
         checkpoint = write(path, next(self.words))
         job, let_go = self.submit_stubborn(checkpoint)
-        self.put(path)
         self.lab.api("POST", f"/jobs/{job}/cancel")
         self.put(other)
         self.in_plain(checkpoint)
         let_go()
         self.wait_for_exit(job)
+
+    def append_at_once(self):
+        """Two jobs append to one file. The second to commit fails, and its line can be fetched."""
+        word = next(self.words)
+        second, let_go = self.submit_stubborn(f"echo {word} >>ledger")
+        self.in_plain(f"sed -i '/^{word}$/d' ledger")
+        self.wait_for_end(self.submit(f"echo {next(self.words)} >>ledger", host=1))
+        let_go()
+        self.wait_for_end(second)
+        self.compare(f"the state of {second}", "failed", self.record(second)["state"])
+        got = self.lab.work / f"{self.name}-{word}"
+        self.lab.ctl("volume", "conflicts", self.name, "--get", got)
+        kept = any(word in each.read_text().split() for each in got.glob("*/ledger"))
+        self.compare(f"the copy of {second}", True, kept)
 
     def purge(self):
         """On the plain machine, the owner deletes the job's log."""
@@ -201,13 +215,12 @@ class ImpatientStory:
     def compare_sights(self, jobs):
         for job in jobs:
             self.wait_for_end(job)
-            is_reported = any("lack" in each for each in self.record(job)["warnings"])
             found = sorted(sights_in(self.lab.ctl("logs", job)))
-            self.compare(f"the sight of {job}", sorted(self.sights.pop(job)), found, is_reported)
+            self.compare(f"the sight of {job}", sorted(self.sights.pop(job)), found)
 
-    def compare(self, what, plain, found, is_reported=False):
+    def compare(self, what, plain, found):
         if plain != found:
-            self.differences.append(Difference(what, plain, found, is_reported))
+            self.differences.append(Difference(what, plain, found))
 
 
 def write(path, word):

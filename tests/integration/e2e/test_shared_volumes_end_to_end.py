@@ -113,6 +113,14 @@ def test_a_job_that_comes_second_fails_without_a_retry_and_says_so_everywhere(la
     assert b"".join(shared.volume.read_file("scores.csv")) == b"ada\n"
 
 
+def test_a_shell_that_comes_second_fails(lab, shared):
+    put = f"echo 1 > /tmp/f; hostctl volume put --force {shared.name} /tmp/f f"
+    script = f"exec 3> /data/f; {put}; echo 2 >&3"
+    done = lab.ada.run("shell", "--volume", f"{shared.name}:/data", "--", "sh", "-c", script)
+    assert done.returncode != 0
+    assert f"the changes to f in volume {shared.name} are not committed" in done.stderr
+
+
 def test_a_file_that_collides_only_for_a_while_fails_nothing(lab, shared):
     wait = "until [ -e /tmp/end ]; do sleep 0.05; done"
     script = f"cd /data; echo 2 > download; {wait}; mv download model"
@@ -169,14 +177,15 @@ app, data = hostd.App("both"), hostd.Volume.from_name("{shared.name}")
 
 @app.function(volumes={{"/data": data}})
 def write():
-    with data.batch_upload() as batch:
+    with data.batch_upload(force=True) as batch:
         batch.put_file(io.BytesIO(b"upload"), "f")
     open("/data/f", "w").write("function")
-    data.commit()
 
 @app.local_entrypoint()
 def main():
-    box = hostd.Sandbox.create("sh", "-c", "{WAIT}; echo box > /data/f", app=app, volumes={{"/data": data}})
+    script = "exec 3> /data/f; echo open; {WAIT}; echo box >&3"
+    box = hostd.Sandbox.create("sh", "-c", script, app=app, volumes={{"/data": data}})
+    next(iter(box.stdout))
     try:
         write.remote()
     except Exception as error:

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.takes_turns
 NAME = "<img src=x onerror=alert(1)>&.csv"
 
 
-def test_a_conflict_is_shown_to_both_writers_and_its_copy_can_be_downloaded(tab, host):
+def test_a_conflict_is_shown_to_its_loser_and_its_copy_can_be_downloaded(tab, host):
     def run(*words):
         return host.hostctl("-qy", *words).stdout.strip()
 
@@ -28,12 +28,12 @@ def test_a_conflict_is_shown_to_both_writers_and_its_copy_can_be_downloaded(tab,
     run("attach", job)
 
     one = tab()
-    for path in (f"/jobs/{job}", "/queue?all=1", f"/workspaces/{workspace}", "/workspaces"):
-        expect(one.open(path).locator("main")).to_contain_text(f"changed {NAME} without seeing")
+    for path in (f"/jobs/{job}", "/queue?all=1"):
+        expect(one.open(path).locator("main")).to_contain_text(f"changed {NAME} first")
     page = one.open(f"/volumes/{volume}")
     page.get_by_text("Conflicts (1)").click()
     with page.expect_download() as started:
         page.get_by_role("link", name=NAME).click()
-    assert started.value.path().read_text() == "workspace\n"
+    assert started.value.path().read_text() == "job\n"
     act(page, "Discard")
     expect(page.locator(".empty")).to_contain_text("No conflicts")
