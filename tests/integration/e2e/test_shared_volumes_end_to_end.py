@@ -116,7 +116,7 @@ def test_a_job_that_comes_second_fails_without_a_retry_and_says_so_everywhere(la
 def test_a_shell_that_comes_second_fails(lab, shared):
     put = f"echo 1 > /tmp/f; hostctl volume put --force {shared.name} /tmp/f f"
     script = f"exec 3> /data/f; {put}; echo 2 >&3"
-    done = lab.ada.run("shell", "--volume", f"{shared.name}:/data", "--", "sh", "-c", script)
+    done = lab.ada.run("shell", "--volume", f"{shared.name}:/data", "-c", script)
     assert done.returncode != 0
     assert f"the changes to f in volume {shared.name} are not committed" in done.stderr
 
