@@ -3,6 +3,8 @@
 import json
 import secrets
 import shutil
+import subprocess
+import sys
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -114,11 +116,21 @@ def test_a_job_that_comes_second_fails_without_a_retry_and_says_so_everywhere(la
 
 
 def test_a_shell_that_comes_second_fails(lab, shared):
-    put = f"echo 1 > /tmp/f; hostctl volume put --force {shared.name} /tmp/f f"
-    script = f"exec 3> /data/f; {put}; echo 2 >&3"
-    done = lab.ada.run("shell", "--volume", f"{shared.name}:/data", "-c", script)
-    assert done.returncode != 0
-    assert f"the changes to f in volume {shared.name} are not committed" in done.stderr
+    script = "exec 3> /data/f; echo open; read line; echo 2 >&3"
+    words = ("shell", "--volume", f"{shared.name}:/data", "-c", script)
+    with subprocess.Popen(
+        [sys.executable, "-m", "hostd.cli", *words],
+        env=lab.ada.daemon.environ | lab.ada.env,
+        text=True,
+        **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
+    ) as shell:
+        try:
+            assert shell.stdout.readline() == "open\n"
+            shared.job("echo 1 > /data/f")
+        finally:
+            _, told = shell.communicate("\n", timeout=60)
+    assert shell.returncode != 0
+    assert f"the changes to f in volume {shared.name} are not committed" in told
 
 
 def test_a_file_that_collides_only_for_a_while_fails_nothing(lab, shared):
