@@ -2,7 +2,11 @@
 
 Who commits names the version that the change was made from; when another was faster, the command is
 rejected and the change is made again on the newest. A container that goes on working writes a
-version every few seconds: of those only the last stays.
+*draft* every few seconds, or after each input. Its next commit replaces that draft, unless somebody
+else's has come in between.
+
+Clients' changes, containers' drafts and their other commits each have their own places in the
+history, so that no number of automatic commits displaces a version that a person has made.
 
 Quotas count the sizes of the files in newest versions: the state knows them, so commits that race
 on several hosts cannot pass a quota together, and removing files always makes room.
@@ -11,6 +15,7 @@ on several hosts cannot pass a quota together, and removing files always makes r
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -22,13 +27,19 @@ from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.files import fences
 from hostd.store.files.conflicts import CommitRecord, record_commit
-from hostd.store.files.retired_versions import RETAINED, prune, retire
+from hostd.store.files.retired_versions import RETAINED, drop_surplus_drafts, prune, retire
 from hostd.store.files.storage_quotas import OF_VOLUME, StorageQuota, charge_commit
 from hostd.store.reading import Reader
 
 VERSIONS_MAX = 100
-"""Of a volume; older ones stay only for jobs that read them (``files/retired_versions.py``).
-They are bounded in bytes too (``files/history_limit.py``)."""
+"""A volume keeps so many versions of each kind. Others stay only for jobs that have read them
+(``files/retired_versions.py``). They are bounded in bytes too (``files/history_limit.py``)."""
+RECENT_VERSIONS = VERSIONS_MAX // 2
+"""So many of the newest versions of a kind always stay."""
+SERIES_GAP_US = 600 * 1_000_000
+"""Versions of a kind form a series if they follow each other this closely, or have one writer."""
+LIVE_WRITER = "live"
+"""The writer of the versions that are saved from a live volume's directory."""
 
 TABLES = """
 CREATE TABLE volume_versions (
@@ -40,6 +51,7 @@ CREATE TABLE volume_versions (
     writer      TEXT NOT NULL,         -- id of a container, or '' for clients
     is_draft    INTEGER NOT NULL,      -- 1: dropped when its writer commits again
     at_us       INTEGER NOT NULL,
+    follows_gap INTEGER NOT NULL DEFAULT 0,  -- 1: the version that its writer changed is retired
     PRIMARY KEY (volume_id, version)
 ) STRICT;
 CREATE TABLE quotas (
@@ -199,15 +211,54 @@ def append_version(db: sqlite3.Connection, command: CommitVolume) -> int:
         ),
     )
     if last[3] and last[2] == command.writer:
-        retire(db, command.volume_id, last[0], last[0], at_us=command.at_us)
-    beyond = db.execute(
-        "SELECT version FROM volume_versions WHERE volume_id = ?"
-        " ORDER BY version DESC LIMIT 1 OFFSET ?",
-        (command.volume_id, VERSIONS_MAX),
-    ).fetchone()
-    if beyond is not None:
-        retire(db, command.volume_id, 0, beyond[0], at_us=command.at_us)
+        _replace_draft(db, command, last[0])
+    _limit_count(db, command)
+    drop_surplus_drafts(db, command.volume_id, command.version)
     return command.version
+
+
+def _replace_draft(db: sqlite3.Connection, command: CommitVolume, draft: int) -> None:
+    """Retire the writer's draft. That leaves no gap, because the new version has its changes."""
+    where = "WHERE volume_id = ? AND version = ?"
+    sql = f"SELECT follows_gap FROM volume_versions {where}"  # noqa: S608 - constants
+    (follows_gap,) = db.execute(sql, (command.volume_id, draft)).fetchone()
+    retire(db, command.volume_id, draft, draft, at_us=command.at_us)
+    sql = f"UPDATE volume_versions SET follows_gap = ? {where}"  # noqa: S608 - constants
+    db.execute(sql, (follows_gap, command.volume_id, command.version))
+
+
+def _limit_count(db: sqlite3.Connection, command: CommitVolume) -> None:
+    """Retire what exceeds ``VERSIONS_MAX`` among the versions of a new version's kind.
+
+    A series, such as a loop of uploads or the ends of an array's tasks, gives up its own versions
+    as they cease to be recent. So however long it is, it leaves half of the earlier ones.
+    """
+    rows = db.execute(
+        "SELECT version, writer, at_us FROM volume_versions"
+        " WHERE volume_id = ? AND is_draft = ? AND (writer = '') = ? ORDER BY version DESC",
+        (command.volume_id, command.is_draft, not command.writer),
+    ).fetchall()
+    while len(rows) > VERSIONS_MAX:
+        _, next_writer, next_at_us = rows[RECENT_VERSIONS - 1]
+        _, writer, at_us = rows[RECENT_VERSIONS]
+        # All saves of a live volume have one writer, which is no container.
+        has_one_writer = writer == next_writer and writer not in ("", LIVE_WRITER)
+        is_in_series = has_one_writer or next_at_us - at_us < SERIES_GAP_US
+        version, _, _ = rows.pop(RECENT_VERSIONS if is_in_series else -1)
+        retire(db, command.volume_id, version, version, at_us=command.at_us)
+
+
+def keep_last_drafts(db: sqlite3.Connection, container_ids: Iterable[str]) -> None:
+    """Let the newest version of each listed writer that is ending count as its last commit.
+
+    If nothing has changed since a draft, the last commit makes no version of its own.
+    """
+    db.executemany(
+        "UPDATE volume_versions SET is_draft = 0 WHERE is_draft AND (volume_id, version) IN ("
+        " SELECT volume_id, max(version) FROM volume_writers CROSS JOIN volume_versions"
+        " USING (volume_id) WHERE container_id = ?1 AND writer = ?1 GROUP BY volume_id)",
+        [(each,) for each in container_ids],
+    )
 
 
 DOMAIN = Domain(

@@ -51,7 +51,9 @@ function Files({ volume, thing }) {
   /** @param {FileList} files */
   const upload = async (files) => {
     try {
-      for (const file of files) (setBusy(file.name), await put(id, path, file));
+      const entries = [];
+      for (const file of files) (setBusy(file.name), entries.push(await put(path, file)));
+      await request("POST", `/volumes/${id}/upload`, { files: entries, force: true }); // All of them make one version.
       toast(`${files.length} uploaded`);
       changed(["state"]);
     } catch (/** @type {any} */ error) {
@@ -81,8 +83,8 @@ function Files({ volume, thing }) {
     </div>`;
 }
 
-/** Content first, under its SHA-256; then its name. @param {string} id @param {string} folder @param {File} file */
-async function put(id, folder, file) {
+/** Upload a file's content under its SHA-256, and return the entry that names it. @param {string} folder @param {File} file */
+async function put(folder, file) {
   if (file.size > UPLOAD_MAX) throw new APIError({ code: "too_large", status: 0, detail: `${file.name} is ${bytes(file.size)}, browsers upload up to ${bytes(UPLOAD_MAX)}`, hint: "hostctl volume put has no limit" });
   if (!crypto.subtle) throw new APIError({ code: "insecure", status: 0, detail: "browsers hash files over HTTPS or on localhost only", hint: "use hostctl volume put" });
   const content = await file.arrayBuffer();
@@ -91,7 +93,7 @@ async function put(id, folder, file) {
   const response = await fetch(`/api/v1/blobs/${digest}`, { method: "PUT", body: content });
   if (!response.ok) throw new APIError(await problemOf(response));
   const path = [folder, file.name].filter(Boolean).join("/");
-  await request("POST", `/volumes/${id}/upload`, { files: [{ path, digest, size_bytes: file.size }], force: true });
+  return { path, digest, size_bytes: file.size };
 }
 
 /** @param {{volume: api.ObjectInfo, thing: string}} props */

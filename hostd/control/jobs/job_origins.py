@@ -41,7 +41,7 @@ from hostd.store.work.origins import Files, OriginIndex, Source, WrittenFile
 log = get_logger(__name__)
 
 EVERY_S = scaled(2.0)
-"""A volume keeps only its last 100 versions, which the tasks of an array can use up quickly."""
+"""A volume keeps a limited number of versions, which the tasks of an array can use up quickly."""
 WHOLE_EVERY_S = 3_600.0
 """All jobs are gone through again, for expired ones and for layers that could not be read."""
 CATCH_UP_S = 15.0

@@ -2,8 +2,9 @@
 
 They may keep ``TIMES_LARGEST`` times the size of the largest stored version, or ``BYTES_MIN`` if
 that is more. The measure is the largest version and not the newest, so that whoever deletes all
-files by mistake can still restore them. The oldest versions go first, and the one before the
-newest always stays. Spared versions neither go nor count.
+files by mistake can still restore them. Drafts go first, then containers' other commits, and
+clients' changes last, the oldest of each kind first. The version before the newest always stays.
+Spared versions neither go nor count.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ ALL_EVERY_S: Final = 3_600.0
 """A volume without new versions is measured so often, since a version may stop being spared."""
 
 
-def first_kept(images: ImageStore, versions: Sequence[StoredVersion]) -> int | None:
-    """Return the number of the oldest version that fits, or None if all do. This blocks.
+def beyond_limit(images: ImageStore, versions: Sequence[StoredVersion]) -> tuple[int, ...]:
+    """Return the numbers of the versions that do not fit. This blocks.
 
     Args:
         versions: newest first. Their indexes must be on this host.
@@ -46,17 +47,17 @@ def first_kept(images: ImageStore, versions: Sequence[StoredVersion]) -> int | N
     limit_bytes = max(TIMES_LARGEST * max(sizes), BYTES_MIN)
     limited = [each for each in earlier if not each.is_spared]
     if len(limited) < 2 or _at_most(images, newest, limited) <= limit_bytes:
-        return None
+        return ()
     counter = SpaceCounter(images)
     for each in (newest, *(each for each in earlier if each.is_spared)):
         counter.add(each.image_id)
-    kept, used_bytes = limited[0], counter.add(limited[0].image_id)
-    for each in limited[1:]:
+    used_bytes = counter.add(limited[0].image_id)
+    ranked = sorted(limited[1:], key=lambda each: (not each.is_of_client, each.is_unread_draft))
+    for place, each in enumerate(ranked):
         used_bytes += counter.add(each.image_id)
         if used_bytes > limit_bytes:
-            return kept.version
-        kept = each
-    return None
+            return tuple(sorted(dropped.version for dropped in ranked[place:]))
+    return ()
 
 
 def _at_most(images: ImageStore, newest: StoredVersion, earlier: Sequence[StoredVersion]) -> int:
@@ -105,14 +106,16 @@ class HistoryLimit:
         try:
             known = [each for each in versions if await self._has(each.image_id)]
             started_s = time.monotonic()
-            kept = await asyncio.to_thread(first_kept, self._images, known) if known else None
+            beyond = await asyncio.to_thread(beyond_limit, self._images, known) if known else ()
             spent_s = time.monotonic() - started_s
-            if kept is not None:
+            if beyond:
                 at_us = self._clock.wall_us()
                 await self._store.propose(
-                    LimitHistory(at_us=at_us, volume_id=volume_id, version=kept)
+                    LimitHistory(at_us=at_us, volume_id=volume_id, versions=beyond)
                 )
-                log.info("a volume's history is at its limit", volume=volume_id, oldest=kept)
+                log.info(
+                    "a volume's history is at its limit", volume=volume_id, dropped=len(beyond)
+                )
         except (Error, OSError) as error:  # The next version, or the next hour, tries again.
             log.warning("a volume's history is not measured", volume=volume_id, why=str(error))
         return spent_s

@@ -10,7 +10,14 @@ import sqlite3
 from typing import Final
 
 from hostd.migrations.sql import run_script
-from hostd.migrations.state import collisions, grants, job_calls, members, rented_work
+from hostd.migrations.state import (
+    collisions,
+    grants,
+    job_calls,
+    members,
+    rented_work,
+    volume_history,
+)
 
 _EXTEND_META: Final = """
 ALTER TABLE meta ADD COLUMN migrated_at INTEGER NOT NULL DEFAULT 0;
@@ -99,3 +106,4 @@ def migrate(db: sqlite3.Connection) -> None:
     grants.migrate(db)
     rented_work.migrate(db)
     collisions.migrate(db)
+    volume_history.migrate(db)

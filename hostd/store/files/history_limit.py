@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from hostd.ids import ImageId
 from hostd.store.change import Change, Domain
-from hostd.store.files.retired_versions import RETAINED, retire
+from hostd.store.files.retired_versions import RETAINED, VERSION_COLUMNS, retire
 from hostd.store.reading import Reader
 
 WHY: Final = "the volume's history had reached its size limit"
@@ -27,10 +27,14 @@ SELECT version, image_id, size_bytes,
     OR EXISTS (
         SELECT 1 FROM job_volumes j LEFT JOIN job_attempts a USING (container_id)
         WHERE (j.volume_id, j.image_id) = (?1, v.image_id) AND (is_kept OR a.ended_at_us = 0)
+    ),
+    writer = '',
+    is_draft AND NOT EXISTS (
+        SELECT 1 FROM job_volumes j WHERE (j.volume_id, j.image_id) = (?1, v.image_id)
     )
 FROM (
-    SELECT version, image_id, size_bytes FROM volume_versions WHERE volume_id = ?1 UNION ALL
-    SELECT version, image_id, size_bytes FROM {RETAINED} WHERE volume_id = ?1
+    SELECT {VERSION_COLUMNS} FROM volume_versions WHERE volume_id = ?1 UNION ALL
+    SELECT {VERSION_COLUMNS} FROM {RETAINED} WHERE volume_id = ?1
 ) v ORDER BY version DESC
 """  # noqa: S608 - constants
 _NEWEST: Final = """
@@ -47,19 +51,25 @@ class StoredVersion(NamedTuple):
     size_bytes: int
     is_spared: bool
     """It is from an earlier release, or a kept or running job has read it."""
+    is_of_client: bool = False
+    is_unread_draft: bool = False
 
 
 class LimitHistory(Change, frozen=True, kw_only=True):
-    """Drop the versions before this one, except the spared ones and the newest."""
+    """Drop some versions, except the spared ones and the newest."""
 
     volume_id: str
-    version: int
+    version: int = 0
+    """All versions before this one go."""
+    versions: tuple[int, ...] = ()
+    """These go too."""
 
 
 def _limit(db: sqlite3.Connection, _index: int, command: LimitHistory) -> None:
     volume_id = command.volume_id
     for each in map(StoredVersion._make, db.execute(_HISTORY, (volume_id,)).fetchall()[1:]):
-        if each.version < command.version and not each.is_spared:
+        is_chosen = each.version < command.version or each.version in command.versions
+        if is_chosen and not each.is_spared:
             retire(db, volume_id, each.version, each.version, at_us=command.at_us)
             db.execute(
                 "UPDATE retired_versions SET why_released = ? WHERE (volume_id, version) = (?, ?)",

@@ -18,8 +18,6 @@ from hostd.store import objects, volumes
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-WRITER: Final = "live"
-"""The writer of the versions that are saved from a directory."""
 TEMPLATE_PREFIX: Final = "tp-"
 """A template only waits for containers, so its claim keeps nobody from changing the volume."""
 
@@ -252,7 +250,7 @@ def _append(db: sqlite3.Connection, save: SaveLiveVolume, version: int) -> None:
         image_id=save.image_id,
         entries=save.entries,
         size_bytes=save.size_bytes,
-        writer=WRITER,
+        writer=volumes.LIVE_WRITER,
         is_draft=save.is_draft and version > 1,  # Origins need a version to compare with.
     )
     volumes.append_version(db, commit)

@@ -1,8 +1,9 @@
 """Versions that have left a volume's history, and are retained if a recorded job has read them.
 
 A host reports what a job has mounted only after the job's start, when a draft may have been
-replaced already. So every retired version has a row here for an hour. The row keeps the content
-only while a job names it, and until ``volume prune`` or a host that lacks space releases it.
+replaced already. So a retired version has a row here for an hour, or a draft until many more
+have followed. The row keeps the content only while a job names it, and until ``volume prune`` or a
+host that lacks space releases it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
 UNREAD_KEPT_US = 3_600 * 1_000_000
+UNREAD_DRAFTS_MAX = 500
 PRUNED = "the volume was pruned"
 VERSION_COLUMNS = "volume_id, version, image_id, entries, size_bytes, writer, is_draft, at_us"
 _IS_READ = """EXISTS (SELECT 1 FROM job_volumes j WHERE j.volume_id = retired_versions.volume_id
@@ -66,7 +68,31 @@ def retire(db: sqlite3.Connection, volume_id: str, first: int, last: int, *, at_
     chosen = "FROM volume_versions WHERE volume_id = ?1 AND version BETWEEN ?2 AND ?3"
     sql = f"INSERT OR REPLACE INTO retired_versions SELECT {VERSION_COLUMNS}, ?4, '' {chosen}"
     db.execute(sql, (volume_id, first, last, at_us))
-    return db.execute(f"DELETE {chosen}", (volume_id, first, last)).rowcount
+    count = db.execute(f"DELETE {chosen}", (volume_id, first, last)).rowcount
+    if count:
+        db.execute(
+            "UPDATE volume_versions SET follows_gap = 1 WHERE volume_id = ?1 AND version ="
+            " (SELECT min(version) FROM volume_versions WHERE volume_id = ?1 AND version > ?2)",
+            (volume_id, last),
+        )
+    return count
+
+
+def drop_surplus_drafts(db: sqlite3.Connection, volume_id: str, newest: int) -> None:
+    """Now and then delete the rows of earlier drafts that no job has read, or is about to report.
+
+    Containers that commit after each input would otherwise leave 100,000 rows within the hour.
+    """
+    if newest % UNREAD_DRAFTS_MAX:
+        return
+    (oldest_start_us,) = db.execute(
+        "SELECT min(started_at_us) FROM job_attempts"
+        " WHERE NOT is_settled AND began_at_us = 0 AND ended_at_us = 0 AND job_id != container_id"
+    ).fetchone()
+    db.execute(
+        f"DELETE {_UNREAD} AND volume_id = ? AND version <= ? AND is_draft",
+        (oldest_start_us or 1 << 62, volume_id, newest - UNREAD_DRAFTS_MAX),
+    )
 
 
 def prune(db: sqlite3.Connection, volume_id: str, before: int, *, at_us: int) -> int:

@@ -107,12 +107,14 @@ class JobOutputs:
         Drafts of the same writer may have lain in between, so the numbers need not be adjacent.
         """
         rows = await self._reader.rows(
-            "SELECT version, image_id FROM volume_versions WHERE volume_id = ? AND version < ?"
-            " ORDER BY version DESC LIMIT 1",
+            "SELECT version, image_id, follows_gap FROM volume_versions"
+            " WHERE volume_id = ? AND version <= ? ORDER BY version DESC LIMIT 2",
             (source.volume_id, source.version),
         )
-        if rows:
-            return rows[0][0], rows[0][1]
+        if rows and rows[0][0] != source.version:
+            return None  # The source has just been retired itself.
+        if len(rows) == 2:
+            return None if rows[0][2] else (rows[1][0], rows[1][1])
         was_empty = await self._reader.rows(
             "SELECT 1 FROM volume_versions v JOIN job_volumes j"
             " ON (j.container_id, j.volume_id) = (v.writer, v.volume_id)"

@@ -24,6 +24,7 @@ from hostd.store.files.attempt_results import record_results
 from hostd.store.files.fences import fence_lost_attempts
 from hostd.store.files.gang_files import record_gang_successes, record_rank_ends
 from hostd.store.files.volume_writers import end_attempts, list_attempts
+from hostd.store.volumes import keep_last_drafts
 from hostd.store.work.job_import_times import ImportTime, record_import_times
 from hostd.store.work.job_volumes import MountedVersion, record_versions
 
@@ -328,6 +329,7 @@ def _with_collision(db: sqlite3.Connection, end: AttemptEnd) -> AttemptEnd:
 def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...], at_us: int) -> None:
     ends = tuple(_with_collision(db, each) for each in ends)
     fence_lost_attempts(db, [each.container_id for each in ends if each.outcome == "lost"])
+    keep_last_drafts(db, [each.container_id for each in ends])  # While they are listed as writers.
     end_attempts(db, [(each.container_id, each.outcome) for each in ends])
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
     complete = [(e.container_id, e.outcome != "lost" and not e.lacks_files) for e in ends]

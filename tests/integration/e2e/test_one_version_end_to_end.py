@@ -19,7 +19,12 @@ from hostd.sdk.transfer import volume_download
 from tests.base_image import copy_base_image
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, record_layers
-from tests.support.volume_history import collect_old_garbage, commit_often, put
+from tests.support.volume_history import (
+    collect_old_garbage,
+    commit_often,
+    put,
+    retire_earlier_versions,
+)
 
 pytestmark = pytest.mark.takes_turns
 
@@ -190,9 +195,11 @@ def test_the_oldest_versions_that_free_space_give_way_on_a_short_disk(small_host
     run(replace, large)
     jobs |= {name: run(replace, large) for name in ("kept", "older", "newer")}
     jobs["kept"].keep()
-    commit_often(small)
-    commit_often(large)
-    restart_and_collect(host)
+    put(small, {"tick": b""})
+    host.kill9()
+    retire_earlier_versions(host)
+    host.start()
+    collect_old_garbage(host)
     assert gone() == []
 
     subprocess.run(

@@ -9,7 +9,7 @@ import pytest
 import hostd
 from tests.cluster.lab import give_base_image, wait_for
 from tests.daemon_process import CACHE, DaemonProcess
-from tests.support.volume_history import commit_often
+from tests.support.volume_history import retire_earlier_versions
 
 pytestmark = pytest.mark.root
 
@@ -40,7 +40,9 @@ def test_only_the_version_of_a_job_that_is_not_kept_is_released(host):
     jobs = {"kept": replace_model(), "ordinary": replace_model()}
     jobs["kept"].keep()
     newest = b"".join(volume.read_file("model"))
-    commit_often(volume)
+    host.stop()
+    retire_earlier_versions(host)
+    host.start()
 
     def gone():
         return [name for name, job in jobs.items() if job.provenance()["volumes"][0]["is_gone"]]

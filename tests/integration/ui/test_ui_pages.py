@@ -7,6 +7,7 @@ import threading
 import pytest
 from playwright.sync_api import expect
 
+import hostd
 from tests.browser import Tab, violations
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess
@@ -344,6 +345,16 @@ def test_a_file_goes_into_a_volume_and_out_again(tab, host, tmp_path):
     assert download.value.path().read_text() == "a,b\n1,2\n"
     page.get_by_role("tab", name="Versions").click()
     expect(page.locator("tbody")).to_contain_text("live")
+
+
+def test_the_files_of_one_upload_make_one_version(tab, host):
+    volume = hostd.Volume.from_name("many", create_if_missing=True, client=host.client()).hydrate()
+    files = [{"name": f"{n}.txt", "mimeType": "text/plain", "buffer": b"%d" % n} for n in range(12)]
+    page = tab().open(f"/volumes/{volume.object_id}")
+    page.locator("input[type=file]").set_input_files(files)
+    expect(page.get_by_text("12 uploaded")).to_be_visible()
+    versions = host.client().request("GET", f"/api/v1/volumes/{volume.object_id}/versions")
+    assert [each["entries"] for each in versions["items"]] == [12]
 
 
 def test_gpus_of_fifty_hosts_are_shown_with_their_users(tab):

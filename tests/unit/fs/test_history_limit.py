@@ -3,14 +3,14 @@
 import pytest
 from blake3 import blake3
 
-from hostd.control.storage.history_limit import first_kept
+from hostd.control.storage.history_limit import beyond_limit
 from hostd.fs import CAS, ImageStore, Tree, directory
 from hostd.fs.tree import blob_file
 from hostd.model import ImageConfig
 from hostd.store.files.history_limit import StoredVersion
 
 
-def oldest_kept(top, contents, spared=()):
+def dropped(top, contents, spared=(), of_clients=(), drafts=()):
     """Each content is a version from 1 on, and gives the MiB of its data by their names.
 
     Data of one name have the same blobs. Only the indexes are stored, which needs small files.
@@ -21,8 +21,15 @@ def oldest_kept(top, contents, spared=()):
         names = [f"{e}.{at}".encode() for e, mib in files.items() for at in range(0, mib, 10)]
         children = {e: blob_file(f"blake3:{blake3(e).hexdigest()}", 10 << 20) for e in names}
         image = images.save(Tree(directory(children=children)), ImageConfig(), sync=False)
-        versions.append(StoredVersion(number, image, sum(files.values()) << 20, number in spared))
-    return first_kept(images, versions[::-1])
+        kinds = (number in each for each in (spared, of_clients, drafts))
+        versions.append(StoredVersion(number, image, sum(files.values()) << 20, *kinds))
+    return beyond_limit(images, versions[::-1])
+
+
+def oldest_kept(top, contents, spared=()):
+    found = dropped(top, contents, spared)
+    assert found == tuple(range(1, len(found) + 1))
+    return len(found) + 1 if found else None
 
 
 def checkpoints(count, mib=100):
@@ -58,3 +65,8 @@ def test_a_spared_version_does_not_count(tmp_path):
 def test_a_file_that_a_spared_version_has_costs_nothing(tmp_path):
     read = {"read": 100}
     assert oldest_kept(tmp_path, [read, *checkpoints(3), read, LAST], spared={1}) is None
+
+
+def test_drafts_go_first_and_the_versions_of_clients_last(tmp_path):
+    contents = [*checkpoints(7), LAST]
+    assert dropped(tmp_path, contents, of_clients={1}, drafts={4, 5, 6, 7}) == (2, 4, 5, 6)

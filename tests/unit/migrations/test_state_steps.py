@@ -32,6 +32,13 @@ def test_a_rented_machine_lists_the_containers_that_run_there(old):
     assert json.loads(content) == rental | {"earlier_work": ["ct-2", "ct-function"]}
 
 
+def test_the_versions_of_a_deleted_volume_fit_their_table(old):
+    row = ["vo-1", 1, "im-1", 2, 3, "", 0, 4]
+    old.add("deleted_volumes", id="vo-1", versions=json.dumps([row]))
+    ((text,),) = old.migrated("SELECT versions FROM deleted_volumes")
+    assert json.loads(text) == [[*row, 0]]
+
+
 def test_the_last_step_leads_to_the_present_schema():
     assert list(STEPS) == list(range(8, SCHEMA_VERSION + 1))
 
