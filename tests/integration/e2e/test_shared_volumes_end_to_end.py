@@ -195,14 +195,15 @@ def write():
 
 @app.local_entrypoint()
 def main():
-    script = "exec 3> /data/f; echo open; {WAIT}; echo box >&3"
+    script = "exec 3> /data/f; echo open; read line; echo box >&3"
     box = hostd.Sandbox.create("sh", "-c", script, app=app, volumes={{"/data": data}})
     next(iter(box.stdout))
     try:
         write.remote()
     except Exception as error:
         print("function:", error)
-    box.exec("touch", "/tmp/go")
+    box.stdin.write_eof()
+    box.stdin.drain()
     box.wait()
     print("sandbox:", box.returncode)
 """)
