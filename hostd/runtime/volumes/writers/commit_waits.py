@@ -75,7 +75,7 @@ class CommitWaits:
         return await self._missed_text(missed) if missed else ""
 
     async def before_change(self, volume_id: str) -> None:
-        """Wait on behalf of a client, whose change must not come before the commits of ended work."""
+        """Wait on behalf of a client, whose change must follow those of ended work."""
         await self._wait(CommitsQuestion(volume_ids=(volume_id,)), CLIENT_WAIT_S)
 
     async def _wait(
