@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import statistics
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,7 @@ def warm_calls(functions: dict[str, Any], calls: int) -> dict[str, float]:
     times: dict[str, list[float]] = {"plain": [], "clean": []}
     for _ in range(calls):
         for name, found in times.items():
-            found.append(timed(lambda: functions[name].remote(0)))  # noqa: B023
+            found.append(timed(partial(functions[name].remote, 0)))
     plain_s, clean_s = map(statistics.median, times.values())
     return {"ratio": ratio(clean_s, plain_s), "plain_ms": round(plain_s * 1e3, 3)}
 
@@ -48,7 +49,7 @@ def handovers(functions: dict[str, Any], rounds: int) -> dict[str, float]:
     times: dict[str, list[float]] = {"write": [], "read": []}
     for number in range(-rounds, 0):
         for name, found in times.items():
-            found.append(timed(lambda: functions[name].remote(number)))  # noqa: B023
+            found.append(timed(partial(functions[name].remote, number)))
     return {f"{name}_ms": round(statistics.median(e) * 1e3, 1) for name, e in times.items()}
 
 
@@ -57,7 +58,7 @@ def maps(functions: dict[str, Any], daemon: DaemonProcess, inputs: int) -> dict[
     found = {}
     for name in ("plain", "write"):
         before_s = cpu_s(daemon)
-        wall_s = timed(lambda: list(functions[name].map(range(inputs))))  # noqa: B023
+        wall_s = timed(partial(list, functions[name].map(range(inputs))))
         found |= {f"{name}_cpu_s": cpu_s(daemon) - before_s, f"{name}_wall_s": wall_s}
     figures = {name: round(value, 2) for name, value in found.items()}
     return {"ratio": ratio(found["write_cpu_s"], found["plain_cpu_s"]), **figures}

@@ -176,7 +176,8 @@ class AttachedVolume(CommittingVolume):
         for path, why in obstacles.items():
             raise ConflictError(
                 f"volume at {self.mount.path} has a newer {path_text(path[1:])},"
-                f" which cannot be shown here: {why}"
+                f" which cannot be shown here: {why}",
+                hint="let the program that uses this file close it, or start a new container",
             )
 
     async def follow(self, pid: int, standstill: Standstill) -> None:
