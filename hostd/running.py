@@ -50,6 +50,7 @@ from hostd.control.notify.file_alerts import FileAlerts
 from hostd.control.notify.pace_alerts import PaceAlerts
 from hostd.control.objects.writer_list import WriterList
 from hostd.control.storage.away_data import AwayData
+from hostd.control.storage.missing_commits import CommitWatch
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
 from hostd.log import configure, get_logger
@@ -318,6 +319,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         OnlyVote(store, cluster).give_when_drained,
         partial(requeue_stuck_starts, store, clock, scheduling.monitor, work.jobs),
         AwayData(store, scheduling.allocator, control.copy_reports).run,
+        CommitWatch(store, scheduling.allocator, daemon.host.commits).run,
         content.sites.run,
         partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),

@@ -27,6 +27,7 @@ from hostd.scheduler.request import (
     VolumeUse,
     directories_of,
     volume_ids_of,
+    written_ids_of,
 )
 from hostd.scheduler.running_inputs import RunningInputs
 
@@ -77,6 +78,7 @@ def request_of(
         ),
         cloud=wish_of(spec),
         volume_ids=volume_ids_of(spec.mounts),
+        written_ids=written_ids_of(spec.mounts),
         volumes=_weights_of(spec),
         tier=tier,
         count=spec.size,

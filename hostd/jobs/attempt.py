@@ -90,6 +90,7 @@ from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
+from hostd.runtime.volumes.writers.commit_waits import CommitsMissingError
 from hostd.store import Store
 from hostd.store.work.job_import_times import ImportTime
 from hostd.store.work.job_records import JobAttemptRow, JobRow
@@ -167,6 +168,7 @@ class JobAttempt(Attempt, Workload):
         self._kept = kept
         self._is_adopted = kept is not None
         self._stop = kept.stop if kept is not None else None
+        self.allocation.is_stopping = self._stop is not None
         self._wake = asyncio.Event()
         self._starting: asyncio.Timeout | None = None
         self._is_preparing = False
@@ -201,6 +203,7 @@ class JobAttempt(Attempt, Workload):
             name, is_for_script = (own.name, own.is_for_script) if own else ("SIGTERM", False)
             self._stop = Stop(outcome, reason, name, kill_at_s, grace_s, is_for_script)
             self._stopped_at_us = self._parts.clock.wall_us()
+            self.allocation.is_stopping = True
             if self._starting is not None:
                 self._starting.reschedule(0)
         elif kill_at_s < self._stop.kill_at_s:
@@ -428,6 +431,8 @@ class JobAttempt(Attempt, Workload):
             if isinstance(error, HolderAwayError):
                 away = not_answering(error.holders)
                 return self._ended("requeued", f"did not start because its data is away: {away}")
+            if isinstance(error, CommitsMissingError):
+                return self._ended("requeued", f"did not start because {error.text}")
             why = str(error)
             if isinstance(error, Error):
                 why = "; ".join(filter(None, (error.text, error.hint)))
@@ -456,6 +461,11 @@ class JobAttempt(Attempt, Workload):
                 await asyncio.sleep(START_AGAIN_S)
                 # The ranks of a gang meet only once, so they start again together.
                 if self._row.gang is not None or time.monotonic() > until_s:
+                    raise
+            except CommitsMissingError:
+                # A job that must not be queued again would fail, so it keeps its place instead.
+                may_wait = not self._job.terms.requeues and self._row.gang is None
+                if not may_wait or time.monotonic() > until_s:
                     raise
             await self.allocation.reset()
             self._job = self._job._replace(program=program)

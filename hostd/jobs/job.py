@@ -24,7 +24,7 @@ from hostd.jobs.options import Array, parse_array
 from hostd.model.jobs import JobProgram, JobState, JobTerms
 from hostd.model.objects import VolumeMount
 from hostd.scheduler.private_data import PrivateData, Resumed, secrets_in
-from hostd.scheduler.request import Software, VolumeUse, directories_of
+from hostd.scheduler.request import Software, VolumeUse, directories_of, written_ids_of
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.work.jobs import JobStatus, TaskStatus
 
@@ -69,7 +69,7 @@ class Job:
     __slots__ = (
         "_counts", "_cursor", "_ready", "_resumed", "changed", "dependency", "directories", "id",
         "name", "number", "overlay", "owner", "private", "status", "submitted_at_us", "tasks",
-        "terms", "volumes",
+        "terms", "volumes", "written_ids",
     )  # fmt: skip
 
     def __init__(self, row: JobRow, tasks: Iterable[TaskRow] = ()) -> None:
@@ -77,6 +77,7 @@ class Job:
         self.owner, self.submitted_at_us = intern(row.owner), row.submitted_at_us
         self.terms, self.dependency, self.status = row.terms, row.dependency, row.status
         self.volumes = volumes_of(row.program)
+        self.written_ids = tuple(map(intern, written_ids_of(row.program.mounts)))
         self.directories = host_paths_of(row.program)
         self.overlay = overlay_of(row.layers, row.program)
         self.private = private_data_of(row.owner, row.program)

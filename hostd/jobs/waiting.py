@@ -118,7 +118,13 @@ def request_for(job: Job, copies: int = 1, position: int | None = None) -> Alloc
         request = replace(request, constraints=constraints)
     if not (job.volumes or job.overlay):
         return request
-    return replace(request, volumes=job.volumes, volume_ids=_volume_ids(job), overlay=job.overlay)
+    return replace(
+        request,
+        volumes=job.volumes,
+        volume_ids=_volume_ids(job),
+        written_ids=job.written_ids,
+        overlay=job.overlay,
+    )
 
 
 def _directories(job: Job) -> tuple[str, ...]:
@@ -133,7 +139,7 @@ def _line_key(part: Part) -> tuple[object, ...]:
     job, terms = part.job, part.terms
     size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels, terms.cloud
     gang = terms.nodes, terms.spread, terms.network, terms.needs
-    mounts = _volume_ids(job), _directories(job)
+    mounts = _volume_ids(job), job.written_ids, _directories(job)
     return job.owner, terms.work_class, *size, *gang, *mounts, job.private is None
 
 

@@ -254,6 +254,8 @@ class Allocations:
 class Allocation:
     """One entry of the table and its container. ``async with`` closes it."""
 
+    is_stopping = False
+    """Its grace period has begun."""
     unified_bytes = 0
     """The host's memory that it holds through a GPU, which its cgroup does not count."""
     unified_peak_bytes = 0
@@ -363,7 +365,10 @@ class Allocation:
         if gpus:
             await host.wait_gpus(self.held, setup.gpu_wait_s)
         if host.attachments is not None:  # This holds no turn, which other containers need.
-            await host.attachments.await_commits(self.id, setup.mounts, workload.notify)
+            can_requeue = self.held.kind in ("job", "function")
+            await host.attachments.await_commits(
+                self.id, setup.mounts, workload.notify, can_requeue=can_requeue
+            )
         async with workload.start_turn():
             root = self._borrowed_root or await self._mount_root(setup, access)
             workload.on_mounted(root)

@@ -288,13 +288,22 @@ class Attachments:
         self._held.get(container_id, _Held()).user.is_exiting = True
 
     async def await_commits(
-        self, container_id: str, mounts: Sequence[Mount], notify: Callable[[str], None]
+        self,
+        container_id: str,
+        mounts: Sequence[Mount],
+        notify: Callable[[str], None],
+        *,
+        can_requeue: bool,
     ) -> None:
         """Wait until the volumes of a container that starts have what ended work has written."""
-        volume_ids = tuple(each.volume_id for each in mounts if isinstance(each, VolumeMount))
-        if volume_ids and self.waits is not None:
-            question = CommitsQuestion(volume_ids=volume_ids, asker=container_id)
-            await self.waits.before_mount(question, notify)
+        volumes = [each for each in mounts if isinstance(each, VolumeMount)]
+        if volumes and self.waits is not None:
+            question = CommitsQuestion(
+                volume_ids=tuple(each.volume_id for each in volumes),
+                asker=container_id,
+                written_ids=tuple(each.volume_id for each in volumes if not each.read_only),
+            )
+            await self.waits.before_mount(question, notify, can_requeue=can_requeue)
 
     def versions_of(self, container_id: ContainerId) -> list[MountedVersion]:
         """Return the versions of volumes with which a container has begun."""

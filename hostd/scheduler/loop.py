@@ -50,6 +50,7 @@ from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.forecast import Snapshot
 from hostd.scheduler.forecaster import Forecaster
 from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.missing_commits import MissingCommits
 from hostd.scheduler.model_callers import ModelWait
 from hostd.scheduler.notes import notes_for, preemption_notes
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
@@ -138,6 +139,7 @@ class Allocator:
         self.history = History()
         self.reclaimer: Reclaimer | None = None
         self.passes = 0
+        self._missing_commits = MissingCommits()
         self._clock = clock
         self._timers = GuardedTimers(timers or LoopTimers())
         self._plan = Plan()
@@ -196,6 +198,12 @@ class Allocator:
         """Hold back each request for which ``why`` returns a sentence, or none at all."""
         self._why_away = why
         self._place_anew()
+
+    def set_missing_commits(self, missing: MissingCommits) -> None:
+        """Hold back the requests whose volumes lack these commits."""
+        if missing != self._missing_commits:
+            self._missing_commits = missing
+            self._place_anew()
 
     def set_cuda_build(self, software: Software, build: Build | None) -> None:
         """Take the CUDA that an image needs."""
@@ -282,6 +290,7 @@ class Allocator:
 
     def _placed(self, request: AllocationRequest) -> AllocationRequest:
         why = self._why_away(request) if self._why_away is not None else ""
+        why = why or self._missing_commits.why_waiting(request, self.ledger.allocations)
         why = why or self.architecture_fit.why_unread(request)
         return self._fitted(request.with_data_away("")).with_data_away(why)
 
@@ -751,6 +760,8 @@ class Allocator:
         self._released[allocation_id] = now_us
         while next(iter(self._released.values())) < now_us - RELEASED_KEPT_US:
             self._released.popitem(last=False)
+        if self._missing_commits.has_writer(allocation_id):
+            self._place_anew()  # Whoever has waited for its grace period must not miss its room.
         self._changed()
 
     # --- hosts -----------------------------------------------------------------------------------

@@ -97,7 +97,7 @@ class Constraints(NamedTuple):
     directories: tuple[str, ...] = ()
     """The host directories that it mounts. It takes no host on which one of them hangs."""
     data_away: str = ""
-    """Why no host can read its data at present. The allocator works it out."""
+    """Why its data is not whole or cannot be read at present. The allocator works it out."""
     exhausted: tuple[HostId, ...] = ()
     """These hosts lack the cores or the memory for one more container of this function, or keep
     their last places for the sandboxes of other people."""
@@ -193,6 +193,8 @@ class AllocationRequest:
     """Hosts that have them are preferred, and with GPUs it waits for them (``locality.py``)."""
     volume_ids: tuple[str, ...] = ()
     """All volumes that it mounts. The live ones among them limit where it runs."""
+    written_ids: tuple[str, ...] = ()
+    """Those that it mounts for writing (``missing_commits.py``)."""
     time_limit_s: float | None = None
     yields_within_s: float | None = None
     """Without a limit: the longest that its container stays when others need the room."""
@@ -303,6 +305,11 @@ def directories_of(mounts: Iterable[Mount]) -> tuple[str, ...]:
 def volume_ids_of(mounts: Iterable[Mount]) -> tuple[str, ...]:
     """Return the ids of the volumes among some mounts."""
     return tuple(each.volume_id for each in mounts if isinstance(each, VolumeMount))
+
+
+def written_ids_of(mounts: Iterable[Mount]) -> tuple[str, ...]:
+    """Return the ids of the writable volumes among some mounts."""
+    return tuple(e.volume_id for e in mounts if isinstance(e, VolumeMount) and not e.read_only)
 
 
 def title(owner: str, kind: AllocationKind, name: str) -> str:

@@ -65,6 +65,7 @@ from hostd.store.engine.applying import VOID, Outcome
 from hostd.store.engine.switch import BeginSwitch, FinishSwitch
 from hostd.store.files.attempt_files import AttemptFiles
 from hostd.store.files.attempt_results import AttemptResults
+from hostd.store.files.awaited_writers import AwaitedWriters
 from hostd.store.files.backups import Backups
 from hostd.store.files.ballast import BALLAST_BYTES
 from hostd.store.files.conflicts import Conflicts
@@ -229,6 +230,7 @@ class Store:
         self.storage_quotas = StorageQuotas(reader)
         self.left_homes = LeftHomes(reader)
         self.saves = Saves(reader)
+        self.awaited_writers = AwaitedWriters(reader)
         self.attempt_files = AttemptFiles(reader)
         self.gang_files = GangFiles(reader)
         self.rank_findings = RankFindings(reader)

@@ -10,9 +10,8 @@ import asyncio
 import http.client
 import json
 import socket
-import sqlite3
 import threading
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from typing import Any, get_args
 
 import msgspec
@@ -36,7 +35,6 @@ from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, domains
 from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts
-from hostd.store.files.volume_writers import ChangeWriters, MissedCommits, WriterChange
 from hostd.store.lab.accounting import Reading, RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation
 from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
@@ -56,7 +54,7 @@ OF_THE_LAB = CONTENT | {
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),
-    *("NoteIsolation", "ChangeWriters"),
+    "NoteIsolation",
     "SaveLateFiles",
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
@@ -313,18 +311,6 @@ def test_a_guest_proposes_eleven_commands_and_those_for_its_own_containers(lab):
     with pytest.raises(Error, match="image"):  # Nothing is acknowledged that the lab does not have.
         propose(replace(commit, image_id="im-" + "0" * 26))
     assert lab.ask("GET", f"/volumes/{own.volume}/versions")["items"] == []
-
-
-def test_a_guest_fences_and_warns_no_work_but_its_own(lab):
-    own, other = lab.own, lab.real
-    changes = (WriterChange(own.container, "lost"), WriterChange(own.container, "closed"))
-    missed = tuple(MissedCommits(each.container, each.volume, "it lacks") for each in (own, other))
-    lab.played.propose(ChangeWriters(at_us=1, changes=changes, missed=missed))
-    assert "it lacks" in " ".join(own.shown()["warnings"])
-    assert other.shown()["warnings"] == []
-    with closing(sqlite3.connect(lab.members[0].data_dir / "state.db")) as db:
-        sql = "SELECT state FROM volume_writers WHERE container_id = ?"
-        assert db.execute(sql, (own.container,)).fetchall() == [("open",)]
 
 
 def test_what_a_guest_reports_is_charged_to_nobody_else(lab):

@@ -17,7 +17,9 @@ FIRST = first_seed("HOSTD_STORY_FIRST")
 SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "2")))
 LENGTH = 8
 GUARDS = {
-    "queue_stages": {"runtime/attachments.py": "await self.waits.before_mount(question, notify)"},
+    "queue_stages": {
+        "runtime/attachments.py": "await self.waits.before_mount(question, notify, can_requeue=can_requeue)"
+    },
     "follow_on_other_host": {
         "store/work/jobs.py": "list_attempts(db, [each.container_id for each in command.attempts])"
     },
@@ -25,6 +27,9 @@ GUARDS = {
         "control/objects/volumes.py": "await self.commit_waits.before_change(volume_id)"
     },
     "append_at_once": {"fs/saving/merging.py": "self._collide(own, seen, newest, at)"},
+    "cancel_and_resubmit": {
+        "runtime/volumes/writers/host_commits.py": "return partial(self._after_stop, volume, allocation)"
+    },
     # The refusal covers only the moment until the deletion, which the story may be too slow for.
     "purge": {
         "control/work/logs.py": (

@@ -121,10 +121,10 @@ def test_the_wait_is_explained_and_holds_up_no_work_without_that_volume(lab, vol
         volume.wait_for_exit(first)
         second = volume.job(1, "true")
         lab.job(1, "true", "--wait")
-        sentence = "waits for the last files of job first on host"
+        sentence = "the last files of job first on host"
         wait_for("the explanation", lambda: sentence in lab.ctl("explain", second))
         assert not volume.record(first)["ended_at_us"]
-    assert f"the start {sentence}" in volume.log(second)
+    assert volume.wait_for_end(second)["state"] == "succeeded"
 
 
 def test_a_function_a_reload_a_sandbox_and_a_client_wait_too(lab, volume):
@@ -165,25 +165,6 @@ def test_a_job_reads_what_a_call_that_has_returned_has_written(lab, volume, stop
         assert "read today" in volume.log(volume.job(1, "echo read $(cat /v/model)"))
     lab.try_ctl("-y", "app", "stop", volume.name)
     wait_for("an empty list of writers", lambda: not volume.fences())
-
-
-@pytest.mark.long
-def test_a_job_whose_predecessors_files_cannot_come_says_so(lab, volume):
-    with slow_link(lab, 1):
-        first = volume.job(2, WRITE, "--name", "first")
-        volume.wait_for_exit(first)
-        lab.cut(2)
-    try:
-        second = volume.job(1, "echo read $(cat /v/model); echo final >/v/model")
-        log = volume.log(second)
-    finally:
-        lab.heal()
-    warning = f"volume {volume.name} may lack the latest files of job first"
-    assert "read last week" in log
-    assert warning in log
-    assert warning in " ".join(volume.record(second)["warnings"])
-    volume.wait_for_end(first)
-    assert volume.read() == "final"
 
 
 def stubborn(volume):

@@ -106,16 +106,25 @@ class ImpatientStory:
             self.compare("rm", "", self.lab.try_ctl("-qy", "volume", "rm", self.name, path).stderr)
 
     def cancel_and_resubmit(self):
-        """The cancelled job is slow to stop, and writes once more after its successor has ended."""
+        """The cancelled job is slow to stop, and writes after its successor has been submitted."""
         path, is_cut_off = self.dice.choice(FILES), self.dice.random() < 0.3
-        old, let_go = self.submit_stubborn(write(path, next(self.words)))
+        last_write = write(path, next(self.words))
+        old, let_go = self.submit_stubborn(last_write)
         with ExitStack() as stack:
             if is_cut_off:
                 self.lab.cut(2)
                 stack.callback(self.lab.heal)
             self.lab.api("POST", f"/jobs/{old}/cancel")
-            self.wait_for_end(self.submit(write(path, next(self.words)), host=1))
+            self.in_plain(last_write)
+            new = self.submit(f"{LOOK}; {write(path, next(self.words))}", host=1)
+            wait_for(
+                "its wait or its end",
+                lambda: (
+                    self.record(new)["ended_at_us"] or "last files" in self.lab.ctl("explain", new)
+                ),
+            )
         let_go()
+        self.wait_for_end(new)
         self.wait_for_end(old)
         wait_for("both hosts", lambda: all(map(self.lab.is_whole, self.lab.hosts)))
 

@@ -18,7 +18,7 @@ from hostd.control.jobs.gang_warnings import gang_warnings
 from hostd.control.objects.objects import required
 from hostd.control.objects.volume_reads import VolumeReads, no_such_conflict
 from hostd.control.objects.volumes import Volumes
-from hostd.control.storage.saves import missed_commit_warnings, unsaved_text
+from hostd.control.storage.saves import unsaved_text
 from hostd.fs.volumes import files_at
 from hostd.model import Done, VolumeFile
 from hostd.model.conflicts import VolumeConflict, conflicts_text
@@ -93,7 +93,7 @@ async def _conflict(store: Store, volume: ObjectRow, number: str) -> VolumeConfl
 async def with_conflicts[J: JobInfo](
     store: Store, request: web.Request, jobs: Sequence[J]
 ) -> list[J]:
-    """Return jobs with a warning for conflicts, unsaved or missed files, and a hidden crash."""
+    """Return jobs with a warning for conflicts, unsaved files, and a hidden crash."""
     warnings: dict[str, list[str]] = {job.id.partition("_")[0]: [] for job in jobs}
     for work_id, latest, files in await store.conflicts.of_work(warnings):
         volume = await store.objects.find(latest[0].volume_id)
@@ -102,14 +102,12 @@ async def with_conflicts[J: JobInfo](
     unsaved = await store.saves.all()
     for job_id in warnings.keys() & {each.job_id for each in unsaved}:
         warnings[job_id].append(unsaved_text([each for each in unsaved if each.job_id == job_id]))
-    missed = await missed_commit_warnings(store, [job.id for job in jobs])
     crashes = await crash_warnings(store, jobs)
     of_gangs = await gang_warnings(store, jobs)
     shown = []
     for job in jobs:
         texts = (
             crashes.get(job.id),
-            missed.get(job.id),
             *of_gangs.get(job.id, ()),
             *job.warnings,
             *warnings[job.id.partition("_")[0]],

@@ -34,7 +34,6 @@ from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
 from hostd.store.files.attempt_files import SaveLateFiles
-from hostd.store.files.volume_writers import ChangeWriters
 from hostd.store.lab.accounting import RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation, Order
 from hostd.store.work.job_volumes import MountedVersion
@@ -322,21 +321,6 @@ class _Guest:
             await self.volume(Request("volume", volume_id))
         return await self._leader.commits.outstanding(question)
 
-    async def change_writers(self, command: ChangeWriters) -> Change:
-        """A guest may say whose files its own containers have missed."""
-        named = {each.container_id for each in command.missed}
-        own = await self._leader.guests.of(self._id, named)
-        missed = tuple(
-            replace(each, text=each.text[:REASON_CHARACTERS_MAX])
-            for each in command.missed
-            if each.container_id in own
-            and any(
-                isinstance(mount, VolumeMount) and mount.volume_id == each.volume_id
-                for mount in own[each.container_id].mounts
-            )
-        )
-        return replace(command, changes=(), missed=missed)
-
     async def _mounted(
         self, volume_id: str, grants: list[Grant], *, writes: bool
     ) -> ObjectRow | None:
@@ -491,7 +475,6 @@ COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     RecordReadings: _Guest.record_readings,
     CommitVolume: _Guest.commit_volume,
     conflicts.RecordConflicts: _Guest.record_conflicts,
-    ChangeWriters: _Guest.change_writers,
     NoteIsolation: _Guest.note_isolation,
     RecordImage: _Guest.record_image,
 }

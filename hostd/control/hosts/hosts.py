@@ -23,6 +23,7 @@ from hostd.model import HostChange, HostInfo
 from hostd.peer import Cluster
 from hostd.runtime.volumes.live.requests import age_text
 from hostd.store import EMPTIED, DropToken, HostRow, LabelHost, SetHostState, Store
+from hostd.store.files.volume_writers import ChangeWriters, WriterChange
 
 
 @dataclass(frozen=True)
@@ -146,6 +147,11 @@ class Hosts:
             (await self.job_controller.ready()).lose_host(HostId(host.id), why)
             await self.job_controller.written()
         await self.single_attempts.lose_host(HostId(host.id), why)
+        # Work in the queue also waits for the last commits of functions' containers there.
+        writers = await self.store.volume_writers.unsettled()
+        ended = {e.container_id for e in writers if e.host_id == host.id and e.state == "ended"}
+        if changes := tuple(WriterChange(each, "lost") for each in sorted(ended)):
+            await self.store.propose(ChangeWriters(at_us=self.clock.wall_us(), changes=changes))
         return host
 
     def _refuse_if_cut_off(self, leaver: HostRow) -> None:

@@ -18,6 +18,7 @@ from hostd.scheduler.request import (
     Constraints,
     Demand,
     volume_ids_of,
+    written_ids_of,
 )
 
 
@@ -74,4 +75,5 @@ class BuildTargets:
             cloud=NO_CLOUD if stays_in_lab else CloudWish(work.cloud, tuple(work.regions)),
             count=work.nodes,
             volume_ids=volume_ids_of(work.mounts),
+            written_ids=written_ids_of(work.mounts),
         )

@@ -9,7 +9,6 @@ from hostd.control.jobs.crash_warnings import crash_warnings
 from hostd.control.jobs.gang_warnings import gang_warnings
 from hostd.control.jobs.job_containers import function_id_of
 from hostd.control.jobs.job_views import Found, JobViews, resolve_job
-from hostd.control.storage.saves import missed_commit_warnings
 from hostd.functions.explain import attempt_line
 from hostd.jobs.job import ENDED
 from hostd.model import (
@@ -61,8 +60,6 @@ class JobExplanations:
         lines += [f"warning: {e}" for e in (await crash_warnings(self.store, [job])).values()]
         of_gang = (await gang_warnings(self.store, [job])).get(job.id, ())
         lines += [f"warning: {each}" for each in of_gang]
-        missed = await missed_commit_warnings(self.store, [job.id])
-        lines += [f"warning: {each}" for each in missed.values()]
         for cause in job.causes:
             if cause.tasks:
                 which = f"{cause.count:,} tasks" if cause.count > 1 else "1 task"

@@ -25,7 +25,7 @@ class OpenVersion(NamedTuple):
     tree: Tree
     lease: Lease
     warning: str = ""
-    """Why it may lack the present files of a live volume, or the last ones of ended work."""
+    """Why it may lack the present files of a live volume, or those whose commit has failed."""
 
 
 @dataclass(frozen=True)
@@ -47,10 +47,9 @@ class VolumeReads:
         if number is None:
             if saves and volume.is_live and self.volume_writer.live is not None:
                 warning = await self.volume_writer.live.refresh(volume.id)
-            missed = ""
             if saves and not volume.is_live:
-                missed = await self.commit_waits.before_read(volume.id)
-            warning = warning or unsaved_text(await self.store.saves.all(volume.id)) or missed
+                await self.commit_waits.before_read(volume.id)
+            warning = warning or unsaved_text(await self.store.saves.all(volume.id))
             number, image = await self.volume_writer.newest(volume.id)
         elif lease := await self.store.read_leases.find(volume.id, str(number)):
             image = ImageId(lease.content)

@@ -172,7 +172,7 @@ class Volumes:
             now_ns=self.clock.wall_us() * 1000,
         )
         author = VolumeAuthor(title="copy", owner=user)
-        await self.commit_waits.before_change(volume_id)
+        await self.commit_waits.before_read(volume_id)
         done = await self.volume_writer.change(
             volume_id, edit, author=author, request_id=request_id
         )

@@ -29,7 +29,7 @@ log = get_logger(__name__)
 LOOK_S: Final = 0.25
 FUNCTIONS_EVERY_LOOKS: Final = 40
 ENDED_SILENT_S: Final = scaled(300.0)
-"""Work is warned for so long of a function's container that has ended just before its host was
+"""Work waits so long for a function's container that has ended just before its host was
 lost. That container may have had nothing to commit."""
 
 

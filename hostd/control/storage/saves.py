@@ -35,21 +35,6 @@ async def unsaved_of_job(store: Store, job_id: str, position: int | None) -> lis
     return found
 
 
-async def missed_commit_warnings(store: Store, work_ids: Sequence[str]) -> dict[str, str]:
-    """Return a warning for each job, task or single attempt that has missed another's files."""
-    rows = await store.volume_writers.missed_by({each.partition("_")[0] for each in work_ids})
-    warnings = {}
-    for work_id in work_ids if rows else ():
-        job_id, _, index = work_id.partition("_")
-        own = [row for row in rows if row.work_id == job_id and index in ("", str(row.position))]
-        if own:
-            tasks = len({row.position for row in own})
-            who = f"{tasks:,} of its tasks have" if tasks > 1 else "it has"
-            texts = list(dict.fromkeys(row.text for row in own))[:NAMED_MAX]
-            warnings[work_id] = f"{who} gone on although {'; '.join(texts)}"
-    return warnings
-
-
 def lacks_last_files(rows: Sequence[Unsaved]) -> bool:
     """Return whether work has ended whose results have not all arrived."""
     return any(each.state.is_last and not each.state.is_optional for each in rows)

@@ -40,6 +40,7 @@ from hostd.scheduler.request import (
     Tier,
     directories_of,
     volume_ids_of,
+    written_ids_of,
 )
 
 if TYPE_CHECKING:
@@ -281,6 +282,7 @@ class Placer:
             cloud=NO_CLOUD,
             image=wanted.image_id,
             volume_ids=volume_ids,
+            written_ids=written_ids_of(wanted.mounts),
         )
 
     def gpu_run(

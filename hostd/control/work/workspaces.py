@@ -14,7 +14,6 @@ from hostd.clock import Clock, retention_time_us, scaled
 from hostd.control.access.identities import Identities
 from hostd.control.access.standing import tie_to_workspace, untie_from_workspace
 from hostd.control.apps.registration import Registration
-from hostd.control.storage.saves import missed_commit_warnings
 from hostd.control.work.home_copies import HomeCopies
 from hostd.control.work.homes.options import updated, usable
 from hostd.control.work.placer import Placer
@@ -142,8 +141,7 @@ class WorkspaceControl:
         alerts = await copy_alerts(self.store, row, self.clock.wall_us())
         groups = await self.store.conflicts.of_work([row.id])
         conflicts = (conflicts_text(each.latest, each.files) for each in groups)
-        missed = await missed_commit_warnings(self.store, [row.container_id])
-        texts = (*alerts.values(), changing_warning(row.saved), *conflicts, *missed.values())
+        texts = (*alerts.values(), changing_warning(row.saved), *conflicts)
         return list(filter(None, texts))
 
     async def create(self, who: Identity, wanted: WorkspaceRequest) -> WorkspaceInfo:

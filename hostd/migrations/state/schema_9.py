@@ -31,6 +31,11 @@ UPDATE job_attempts SET system_s = (
 DROP TRIGGER system_time_goes_with_attempt;
 DROP TABLE system_times;
 """
+_DROP_MISSED_COMMITS: Final = """
+DROP TRIGGER missed_commits_go_with_attempt;
+DROP TABLE missed_commits;
+"""
+"""The logs of those attempts have the same sentences."""
 _RECORD_CANCELLATIONS: Final = """
 INSERT OR IGNORE INTO job_actions
 SELECT job_id, position, 'cancelled', at_us, substr(reason, length('was cancelled by ') + 1), 0
@@ -96,6 +101,7 @@ def migrate(db: sqlite3.Connection) -> None:
     """Change the tables, and complete the rows of earlier releases."""
     run_script(db, _EXTEND_META)
     run_script(db, _FOLD_SYSTEM_TIMES)
+    run_script(db, _DROP_MISSED_COMMITS)
     job_calls.migrate(db)
     members.migrate(db)
     db.execute(_RECORD_CANCELLATIONS)

@@ -9,7 +9,7 @@ The commands of jobs and volumes are older than these tables, so they use them f
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
 import msgspec
@@ -30,16 +30,6 @@ CREATE TABLE volume_writers (
 CREATE INDEX volume_writers_by_volume ON volume_writers (volume_id);
 CREATE TRIGGER writers_go_with_volume AFTER DELETE ON objects WHEN old.kind = 'volume' BEGIN
     DELETE FROM volume_writers WHERE volume_id = old.id;
-END;
-
-CREATE TABLE missed_commits (           -- attempts that have gone on without another writer's files
-    container_id  TEXT NOT NULL,
-    volume_id     TEXT NOT NULL,
-    text          TEXT NOT NULL,        -- the sentence that the attempt's log has
-    PRIMARY KEY (container_id, volume_id)
-) STRICT, WITHOUT ROWID;
-CREATE TRIGGER missed_commits_go_with_attempt AFTER DELETE ON job_attempts BEGIN
-    DELETE FROM missed_commits WHERE container_id = old.container_id;
 END;
 """
 
@@ -80,19 +70,10 @@ class WriterChange(msgspec.Struct, frozen=True, array_like=True):
     volume_ids: tuple[str, ...] = ()
 
 
-class MissedCommits(msgspec.Struct, frozen=True, array_like=True):
-    """Says that a container has gone on with a volume that lacks another writer's files."""
-
-    container_id: str
-    volume_id: str
-    text: str
-
-
 class ChangeWriters(Change, frozen=True, kw_only=True):
     """Change the list of writers, in the order of the changes."""
 
     changes: tuple[WriterChange, ...] = ()
-    missed: tuple[MissedCommits, ...] = ()
 
 
 def record_changes(db: sqlite3.Connection, changes: Sequence[WriterChange]) -> None:
@@ -137,11 +118,6 @@ def end_attempts(db: sqlite3.Connection, outcomes: Sequence[tuple[str, str]]) ->
 
 def _change(db: sqlite3.Connection, _index: int, command: ChangeWriters) -> None:
     record_changes(db, command.changes)
-    db.executemany(
-        "INSERT OR REPLACE INTO missed_commits"
-        " SELECT container_id, ?2, ?3 FROM job_attempts WHERE container_id = ?1",
-        map(msgspec.structs.astuple, command.missed),
-    )
 
 
 def _json(value: object) -> str:
@@ -163,24 +139,11 @@ class WriterRow(NamedTuple):
     state: WriterState
 
 
-class MissedRow(NamedTuple):
-    """A row of ``missed_commits``, with its attempt's job and task."""
-
-    work_id: str
-    position: int
-    text: str
-
-
 class VolumeWriters:
     """Reads the tables."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
-
-    async def of_volumes(self, volume_ids: Collection[str]) -> list[WriterRow]:
-        """Return the writers of these volumes."""
-        where = "volume_id IN (SELECT value FROM json_each(?))"
-        return await self._select(where, _json(list(volume_ids)))
 
     async def unsettled(self) -> list[WriterRow]:
         """Return the rows that must be closed as soon as their hosts confirm it."""
@@ -192,16 +155,6 @@ class VolumeWriters:
             "state = 'open' AND container_id NOT IN"
             " (SELECT container_id FROM job_attempts WHERE NOT is_settled)"
         )
-
-    async def missed_by(self, work_ids: Collection[str]) -> list[MissedRow]:
-        """Return what the attempts of these jobs, or these single attempts, have missed."""
-        rows = await self._reader.rows(
-            "SELECT job_id, position, text FROM missed_commits CROSS JOIN job_attempts"
-            " USING (container_id) WHERE job_id IN (SELECT value FROM json_each(?))"
-            " ORDER BY position, number",
-            (_json(list(work_ids)),),
-        )
-        return [MissedRow(*row) for row in rows]
 
     async def _select(self, where: str, *values: object) -> list[WriterRow]:
         rows = await self._reader.rows(f"{_SELECT} WHERE {where}", values)

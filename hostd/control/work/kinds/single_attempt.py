@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
-from hostd.control.storage.saves import missed_commit_warnings
 from hostd.control.work.kinds.kind import Resource, Use
 from hostd.control.work.placer import Placer
 from hostd.errors import CancelledError
@@ -117,9 +116,7 @@ class Runs:
             return Explanation(id=run.named_id, sentence=f"{subject} is {state}")
         host, now_us = self.attempts.host(row.host_id), self.clock.wall_us()
         age = _span((row.ended_at_us or now_us) - row.started_at_us)
-        missed = await missed_commit_warnings(self.store, [row.container_id])
-        lines = [f"warning: {each}" for each in missed.values()]
-        lines.append(f"try     hostctl logs {row.container_id}")
+        lines = [f"try     hostctl logs {row.container_id}"]
         if row.ended_at_us:
             status = "" if row.exit_status is None else f" with status {row.exit_status}"
             state = f"ended{status} after {age} on host {host.name}: {row.reason}"

@@ -1,4 +1,8 @@
-"""Lets work that starts, or that reloads a volume, wait for the last commits of ended work."""
+"""Lets starts, reloads and clients wait for the last commits of ended work.
+
+None of them reads the volume without those files. A wait that lasts too long ends with an error,
+after which a job or a function waits in the queue (``control/storage/missing_commits.py``).
+"""
 
 from __future__ import annotations
 
@@ -9,27 +13,29 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from hostd.errors import Error
-from hostd.ids import now_us
-from hostd.log import get_logger
+from hostd.clock import scaled
+from hostd.errors import ConflictError
 from hostd.model.conflicts import path_text
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion, OutstandingCommit
-from hostd.shared.units import spell_duration
 from hostd.store import Store
-from hostd.store.files.volume_writers import ChangeWriters, MissedCommits
-
-log = get_logger(__name__)
 
 ROUND_S: Final = 1.0
 """One question waits so long. A wait that takes more than one is shown to the user."""
-SILENT_PAUSE_S: Final = 0.25
+PAUSE_S: Final = 0.25
+ROOM_KEPT_S: Final = scaled(20.0)
+"""Work that can go back to the queue holds its part of a host so long while it waits."""
+PROBLEM_WAIT_S: Final = 3.0
+"""A commit that has failed gets so long for another try. The leader has heard of it by then."""
 RELOAD_WAIT_S_MAX: Final = 600.0
 """The SDK waits no longer for a reload (``sdk/asking.py``)."""
 CLIENT_WAIT_S: Final = 20.0
 """A client's request waits so long, which is well within its timeout."""
-NAMED_MAX: Final = 3
 
 AskLab = Callable[[CommitsQuestion], Awaitable[list[OutstandingCommit]]]
+
+
+class CommitsMissingError(ConflictError):
+    """A volume lacks files of ended work. The field ``away`` names the hosts that have them."""
 
 
 class CommitWaits:
@@ -48,8 +54,13 @@ class CommitWaits:
         notify: Callable[[str], None],
         *,
         is_reload: bool = False,
+        can_requeue: bool = False,
     ) -> None:
-        """Wait on behalf of the question's container, and tell its owner what it will lack."""
+        """Wait on behalf of the question's container.
+
+        Raises:
+            CommitsMissingError: the files have not come in time.
+        """
         limit_s = min(self._limit_s(), RELOAD_WAIT_S_MAX) if is_reload else self._limit_s()
 
         async def show(left: Sequence[OutstandingCommit]) -> None:
@@ -59,55 +70,63 @@ class CommitWaits:
             self.waits[question.asker] = f"it {text}"
 
         try:
-            missed = await self._wait(question, limit_s, show)
+            missing = await self._wait(question, ROOM_KEPT_S if can_requeue else limit_s, show)
         finally:
             self.waits.pop(question.asker, None)
-        rows = []
-        for volume_id in dict.fromkeys(each.volume_id for each in missed):
-            text = await self._missed_text([each for each in missed if each.volume_id == volume_id])
-            rows.append(MissedCommits(question.asker, volume_id, text))
-            notify(f"warning: {text}")
-        await self._record(rows)
+        if missing:
+            raise await self._error(missing)
 
-    async def before_read(self, volume_id: str) -> str:
-        """Wait on behalf of a client. Return a warning if the volume still lacks files."""
-        missed = await self._wait(CommitsQuestion(volume_ids=(volume_id,)), CLIENT_WAIT_S)
-        return await self._missed_text(missed) if missed else ""
+    async def before_read(self, volume_id: str) -> None:
+        """Wait on behalf of a client that wants the newest version.
+
+        Raises:
+            CommitsMissingError: the files have not come in time.
+        """
+        if missing := await self._wait(CommitsQuestion(volume_ids=(volume_id,)), CLIENT_WAIT_S):
+            hint = ""
+            if (latest := await self._store.volumes.latest(volume_id)) is not None:
+                hint = f"hostctl volume get --version {latest.version} reads what it has so far"
+            raise await self._error(missing, hint)
 
     async def before_change(self, volume_id: str) -> None:
-        """Wait on behalf of a client, whose change must follow those of ended work."""
-        await self._wait(CommitsQuestion(volume_ids=(volume_id,)), CLIENT_WAIT_S)
+        """Let the commits that are under way come before a client's change.
+
+        Other missing files do not stop it, because removing files may be what makes room for them.
+        If they collide with the change later, both copies stay.
+        """
+        question = CommitsQuestion(volume_ids=(volume_id,))
+        await self._wait(question, CLIENT_WAIT_S, only_under_way=True)
 
     async def _wait(
         self,
         question: CommitsQuestion,
         limit_s: float,
         show: Callable[[Sequence[OutstandingCommit]], Awaitable[None]] | None = None,
+        *,
+        only_under_way: bool = False,
     ) -> list[OutstandingCommit]:
-        """Return the commits that have not come, each with its problem."""
-        began_s, missed = time.monotonic(), list[OutstandingCommit]()
+        """Return the commits that have not come."""
+        until_s = time.monotonic() + limit_s
+        failing_since_s = None
         question = replace(question, wait_s=ROUND_S)
         while True:
-            found = await self._ask_lab(question)
-            missed += (each for each in found if each.problem)
-            if not (left := [each for each in found if not each.problem]):
-                return missed
-            if time.monotonic() - began_s >= limit_s:
-                problem = f"their commit has taken more than {spell_duration(limit_s)}"
-                return missed + [replace(each, problem=problem) for each in left]
+            left = await self._ask_lab(question)
+            if only_under_way:
+                left = [each for each in left if not (each.problem or each.is_silent)]
+            now_s = time.monotonic()
+            if not left or now_s >= until_s:
+                return left
+            if not any(each.problem for each in left):
+                failing_since_s = None
+            elif failing_since_s is None:
+                failing_since_s = now_s
+            elif now_s - failing_since_s >= PROBLEM_WAIT_S:
+                return left
             if show is not None:
                 await show(left)
-            if all(each.is_silent for each in left):
-                await asyncio.sleep(SILENT_PAUSE_S)
+            if all(each.is_silent or each.problem for each in left):  # These answer at once.
+                await asyncio.sleep(PAUSE_S)
             question = replace(question, only=tuple({each.container_id for each in left}))
-
-    async def _record(self, rows: Sequence[MissedCommits]) -> None:
-        if not rows:
-            return
-        try:
-            await self._store.propose(ChangeWriters(at_us=now_us(), missed=tuple(rows)))
-        except Error as error:
-            log.warning("the state does not know that a volume lacks files", why=str(error))
 
     async def _wait_text(self, left: Sequence[OutstandingCommit]) -> str:
         first = left[0]
@@ -117,21 +136,39 @@ class CommitWaits:
         more = f", and for those of {len(left) - 1:,} more" if len(left) > 1 else ""
         return f"waits for {text}{more}"
 
-    async def _missed_text(self, missed: Sequence[OutstandingCommit]) -> str:
-        """Return a sentence about the missed commits of one volume."""
-        texts = [
-            f"{'may lack the latest' if each.is_silent else 'lacks the last'} files"
-            f" of {_writer(each)}: {path_text(each.problem)}"
-            for each in missed[:NAMED_MAX]
-        ]
-        text = f"volume {await self._name(missed[0].volume_id)} {'; it '.join(texts)}"
-        if len(missed) > NAMED_MAX:
-            text += f"; the same holds for {len(missed) - NAMED_MAX:,} more"
-        return text
+    async def _error(
+        self, missing: Sequence[OutstandingCommit], hint: str = ""
+    ) -> CommitsMissingError:
+        first = next((each for each in missing if each.problem), missing[0])
+        return CommitsMissingError(
+            missing_text(first, await self._name(first.volume_id)),
+            hint="; ".join(filter(None, (way_out(first) or "try again later", hint))),
+            away=sorted({f"host {each.host}" for each in missing}),
+        )
 
     async def _name(self, volume_id: str) -> str:
         row = await self._store.objects.find(volume_id)
         return (row and row.name) or volume_id
+
+
+def missing_text(commit: OutstandingCommit, volume_name: str) -> str:
+    """Return a sentence that says what a volume lacks, and why."""
+    if commit.is_silent:
+        files = f"may lack the last files of {_writer(commit)}"
+        return f"volume {volume_name} {files}, and that host does not answer"
+    why = "that work is being stopped" if commit.is_stopping else "they are being committed"
+    files = f"lacks the last files of {_writer(commit)}"
+    return f"volume {volume_name} {files}: {path_text(commit.problem) or why}"
+
+
+def way_out(commit: OutstandingCommit) -> str:
+    """Return what a person can do about a commit, or nothing if it comes by itself."""
+    if commit.is_silent:
+        command = "host remove --force" if commit.is_unsaved else "host lost"
+        return f"if it is off, hostctl {command} {commit.host} gives those files up"
+    if not commit.problem:
+        return ""
+    return "they come once the cause is gone, and cancelling that work ends the wait for them"
 
 
 def _writer(commit: OutstandingCommit) -> str:

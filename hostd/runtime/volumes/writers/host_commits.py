@@ -19,7 +19,7 @@ from hostd.ids import HostId
 
 if TYPE_CHECKING:
     from hostd.peer import Peers
-    from hostd.runtime.allocation import Allocations
+    from hostd.runtime.allocation import Allocation, Allocations
     from hostd.runtime.attachments import Attachments
     from hostd.runtime.saving.pending import PendingSaves
     from hostd.runtime.volumes.attached_volume import AttachedVolume
@@ -42,6 +42,11 @@ class CommitsQuestion(msgspec.Struct, frozen=True, kw_only=True):
     """The answer may take so long, if commits are under way."""
     awaits_exits: bool = True
     """A function's container that is being stopped counts, with what its exit hooks write."""
+    written_ids: tuple[str, ...] = ()
+    """The asker will write to these volumes. Their writers count in their grace periods too,
+    because a last commit that came first would fail the asker."""
+    stopping: tuple[str, ...] = ()
+    """The leader has ordered these containers to stop, which their hosts may not know yet."""
 
 
 class OutstandingCommit(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,6 +60,10 @@ class OutstandingCommit(msgspec.Struct, frozen=True, kw_only=True):
     """Why waiting does not help. It is empty while the commit is under way."""
     is_silent: bool = False
     """The writer's host does not answer, so nobody knows whether it has such files."""
+    is_stopping: bool = False
+    """The writer is in its grace period."""
+    is_unsaved: bool = False
+    """The writer has ended, and its silent host has left a record of these files."""
 
 
 class CommitsAnswer(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,7 +130,16 @@ class HostCommits:
             return partial(self._last_commit, volume)
         if allocation.container is None and self.attachments.is_adopted(container_id):
             return partial(self._after_adoption, volume)
+        is_stopping = allocation.is_stopping or container_id in question.stopping
+        if is_stopping and volume.mount.volume_id in question.written_ids:
+            return partial(self._after_stop, volume, allocation)
         return None
+
+    def _after_stop(
+        self, volume: AttachedVolume, allocation: Allocation
+    ) -> OutstandingCommit | None:
+        commit = self._last_commit(volume)
+        return commit and msgspec.structs.replace(commit, is_stopping=not allocation.has_exited)
 
     def _last_commit(self, volume: AttachedVolume) -> OutstandingCommit | None:
         return self._outstanding(volume) if volume.overlays else None

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from hostd.clock import scaled
 from hostd.errors import Error
@@ -25,13 +26,13 @@ from hostd.runtime.volumes.writers.host_commits import (
     OutstandingCommit,
 )
 from hostd.store import Store
-from hostd.store.files.volume_writers import WriterRow
+from hostd.store.files.awaited_writers import Writer
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster, Peers
 
 SILENT_WAIT_S: Final = scaled(20.0)
-"""A host is waited for until it has been silent for this long, which covers a daemon's restart."""
+"""A longer silence than a daemon's restart counts as a problem, which ends a wait on a host."""
 ANSWER_WAIT_S: Final = 10.0
 BARRIER_WAIT_S: Final = 10.0
 SILENT: Final = "that host does not answer"
@@ -67,22 +68,51 @@ class LabCommits:
     async def outstanding(self, question: CommitsQuestion) -> list[OutstandingCommit]:
         """Return the commits that the volumes lack after the question's wait.
 
-        All others are in this host's state by then, if the lab has a leader.
+        All others are in this host's state after a wait, if the lab has a leader.
         """
+        if len(self._cluster.hosts) <= 1:
+            found = (await self._here.answer(question)).outstanding
+        else:
+            found = await self._of_all_hosts(question)
+        if any(each.problem for each in found):
+            given_up = await self._store.awaited_writers.given_up()
+            found = [e for e in found if not (e.problem and e.container_id in given_up)]
+        if question.asker and any(each.is_silent for each in found):
+            attempt = await self._store.jobs.attempt(question.asker)
+            writers = await self._store.awaited_writers.all()
+            if attempt is not None and attempt.job_id in self.stranded_jobs(writers, found):
+                found = [each for each in found if not each.is_silent]
+        return found
+
+    def stranded_jobs(
+        self, writers: Sequence[Writer], found: Sequence[OutstandingCommit]
+    ) -> frozenset[str]:
+        """Return the jobs that have writers on silent hosts (``scheduler/missing_commits.py``)."""
+        silent = {each.container_id for each in found if each.is_silent}
+        return frozenset(
+            each.job_id
+            for each in writers
+            if each.job_id and (each.container_id in silent or self.silent_s(each.host_id))
+        )
+
+    async def _of_all_hosts(self, question: CommitsQuestion) -> list[OutstandingCommit]:
         cluster = self._cluster
-        if len(cluster.hosts) <= 1:
-            return (await self._here.answer(question)).outstanding
         if question.asker:  # The leader itself answers clients.
             await self._catch_up()
-        rows: dict[HostId, list[WriterRow]] = {cluster.host_id: []}
-        for row in await self._store.volume_writers.of_volumes(question.volume_ids):
+        writers = await self._store.awaited_writers.of_volumes(question.volume_ids)
+        stopping = tuple(each.container_id for each in writers if each.is_stopping)
+        question = replace(question, stopping=stopping)
+        rows: dict[HostId, list[Writer]] = {cluster.host_id: []}
+        for row in writers:
             is_meant = question.only is None or row.container_id in question.only
             if is_meant and row.container_id != question.asker and row.host_id in cluster.hosts:
                 rows.setdefault(row.host_id, []).append(row)
         answers = await asyncio.gather(
             *(self._of_host(host_id, own, question) for host_id, own in rows.items())
         )
-        if len(rows) > 1:  # Another host's commit may be acknowledged before it is applied here.
+        # Another host's commit may be acknowledged before it is applied here. Who does not wait
+        # for commits is not about to read them.
+        if len(rows) > 1 and question.wait_s:
             await self._catch_up()
         found = [each for answer in answers for each in answer]
         return found + await self._unsaved_elsewhere(question, found)
@@ -108,7 +138,7 @@ class LabCommits:
                 await self._store.barrier(timeout_s=BARRIER_WAIT_S)
 
     async def _of_host(
-        self, host_id: HostId, rows: Sequence[WriterRow], question: CommitsQuestion
+        self, host_id: HostId, rows: Sequence[Writer], question: CommitsQuestion
     ) -> list[OutstandingCommit]:
         answer = await self.ask(host_id, question)
         if host_id == self._cluster.host_id:
@@ -120,16 +150,16 @@ class LabCommits:
             # A guest is not trusted, so an answer counts only for the listed writers of its host.
             listed = {(row.container_id, row.volume_id): row for row in rows}
             return [
-                _outstanding(row, name, each.problem[:NAME_MAX])
+                _outstanding(row, name, each.problem[:NAME_MAX], is_stopping=each.is_stopping)
                 for each in answer.outstanding
                 if (row := listed.pop((each.container_id, each.volume_id), None)) is not None
             ]
         # A host that is connected and has not answered has had its wait already.
-        may_return = bool(question.asker) and 0 < self.silent_s(host_id) < SILENT_WAIT_S
+        may_return = 0 < self.silent_s(host_id) < SILENT_WAIT_S
         return [
             _outstanding(row, name, "" if may_return else SILENT, is_silent=True)
             for row in rows
-            if row.state != "lost"
+            if row.may_have_ended
         ]
 
     async def _unsaved_elsewhere(
@@ -144,13 +174,15 @@ class LabCommits:
                 title=state.subject.title,
                 host=state.host,
                 problem=state.problem,
+                is_silent=True,
+                is_unsaved=True,
             )
             for host_id, state, *_ in await self._store.saves.all()
             if state.is_last
             and state.subject.kind == "volume"
             and state.subject.id in question.volume_ids
             and state.subject.container_id not in named
-            and question.only is None
+            and (question.only is None or state.subject.container_id in question.only)
             and self.silent_s(HostId(host_id))
             and host_id != self._cluster.host_id
         ]
@@ -168,7 +200,7 @@ async def ask_leader(
 
 
 def _outstanding(
-    row: WriterRow, host: str, problem: str, *, is_silent: bool = False
+    row: Writer, host: str, problem: str, *, is_silent: bool = False, is_stopping: bool = False
 ) -> OutstandingCommit:
     return OutstandingCommit(
         container_id=row.container_id,
@@ -177,4 +209,5 @@ def _outstanding(
         host=host,
         problem=problem,
         is_silent=is_silent,
+        is_stopping=is_stopping,
     )
