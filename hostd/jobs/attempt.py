@@ -61,7 +61,7 @@ from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.launcher_options import steer_container
 from hostd.jobs.not_results import not_kept_of_home, not_results
-from hostd.jobs.overlay_warnings import OverlayWarnings
+from hostd.jobs.overlay_faults import OverlayFaults
 from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
@@ -189,7 +189,7 @@ class JobAttempt(Attempt, Workload):
         self._has_written = False
         self._not_executed = ""
         self._stopped_at_us: int | None = None
-        self._overlay_warnings = OverlayWarnings(jobs, self.allocation, job.program, self.say)
+        self._overlay_faults = OverlayFaults(jobs, self.allocation, job.program, self.say)
 
     # --- orders ----------------------------------------------------------------------------------
 
@@ -276,7 +276,7 @@ class JobAttempt(Attempt, Workload):
             tasks.create_task(saves.run_until(has_ended))
             if rank := self._as_rank(paths):
                 tasks.create_task(rank.run_until(has_ended, saves))
-            tasks.create_task(self._overlay_warnings.run_until(has_ended, paths))
+            tasks.create_task(self._overlay_faults.run_until(has_ended, paths))
             tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
@@ -284,6 +284,7 @@ class JobAttempt(Attempt, Workload):
             self._keep()
             await self.allocation.stop()
             await self._release(end)
+        end = self._overlay_faults.judged(end)
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         await self._read_rest(results, has_succeeded=end.outcome == "succeeded")
@@ -654,7 +655,7 @@ class JobAttempt(Attempt, Workload):
         assert allocation.root is not None, self.id
         await record_layer(allocation.root, self._origin(kept, allocation.root))
         self._keep()
-        await self._overlay_warnings.watch(is_before_start=True)
+        await self._overlay_faults.watch(is_before_start=True)
         if rank := self._as_rank(paths):
             rank.note_start(container.pid)
         await container.start()

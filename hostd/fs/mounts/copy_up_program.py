@@ -31,7 +31,9 @@ LOOK_TIMEOUT_S = 2.0
 NOTE_BYTES_MAX = 16 << 20
 OPEN_PERM = 0x1_0000
 _ALLOW = 1
+_MARK_ADD = 1
 _MARK_REMOVE = 2
+_LIBC = ctypes.CDLL(None)
 _EVENT = struct.Struct("IBBHQii")
 _RESPONSE = struct.Struct("iI")
 
@@ -73,11 +75,15 @@ def _add_mapped(cgroup: str, mapped: set[str]) -> None:
 
 
 def data_files(maps: bytes) -> list[str]:
-    """Return the files in the text of a ``/proc/PID/maps``, without programs and libraries."""
+    """Return the files in the text of a ``/proc/PID/maps``, whose changes a process expects.
+
+    Programs and libraries are left out, and so are private writable mappings. Those are copies,
+    which is how PyTorch and safetensors load a checkpoint that the program may save over later.
+    """
     files, programs = set(), set()
     for line in maps.split(b"\n"):
         fields = line.split(None, 5)
-        if len(fields) == 6 and fields[5].startswith(b"/"):
+        if len(fields) == 6 and fields[5].startswith(b"/") and fields[1] != b"rw-p":
             files.add(fields[5])
             if b"x" in fields[1]:
                 programs.add(fields[5])
@@ -95,8 +101,10 @@ def _examine(group: int, fd: int, pid: int, containers: dict[str, _Container]) -
     status = os.fstat(fd)
     if status.st_nlink and "trusted.overlay.metacopy" not in os.listxattr(fd):
         # Its data has come, so a mark of its own is of no use. The file may become a blob.
-        ctypes.CDLL(None).fanotify_mark(group, _MARK_REMOVE, ctypes.c_uint64(OPEN_PERM), fd, None)
+        _LIBC.fanotify_mark(group, _MARK_REMOVE, ctypes.c_uint64(OPEN_PERM), fd, None)
     elif (container := _container_of(pid, containers)) is not None:
+        if not status.st_nlink:  # Nothing tells yet whether this copy will have data.
+            _LIBC.fanotify_mark(group, _MARK_ADD, ctypes.c_uint64(OPEN_PERM), fd, None)
         container.note_copy_up(status.st_ino)
 
 

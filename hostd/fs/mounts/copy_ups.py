@@ -6,6 +6,8 @@ showing the lower file (docs.kernel.org/filesystems/overlayfs.html, "Non-standar
 The kernel makes each copy in the overlay's work directory. A fanotify(7) permission mark on that
 directory therefore holds a process at its copy-ups and at no other open, while
 ``copy_up_program.py`` looks at its mappings. So even a process that exits at once is seen.
+A copy that has only metadata, as after a rename, gets its data later and where it lies. So it has
+a mark of its own until then.
 """
 
 from __future__ import annotations
@@ -27,9 +29,6 @@ from hostd.linux import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)
-
-MARKED_LINKS_MAX: Final = 100
-"""A mark on a file also holds each commit that reads it, so many hard links get none."""
 
 # linux/fanotify.h
 _CLOEXEC: Final = 0x1
@@ -63,7 +62,7 @@ class CopyUps:
                 except OSError as error:
                     self._is_unavailable = self._group < 0
                     self._close_group()
-                    log.warning("jobs are not warned of outdated mappings", why=str(error))
+                    log.warning("jobs are not checked for outdated mappings", why=str(error))
         self._send(cgroup, note)
 
     def forget_container(self, cgroup: Path) -> None:
@@ -80,7 +79,7 @@ class CopyUps:
             return
         with contextlib.suppress(FileNotFoundError):  # A reload has replaced the overlay.
             self._mark(os.fsencode(root.work / "work"), OPEN_PERM | _EVENT_ON_CHILD)
-            if is_unused and len(root.joined_links) <= MARKED_LINKS_MAX:
+            if is_unused:
                 for path in root.joined_links:  # These get their data where they lie.
                     self._mark(os.fsencode(root.upper) + path, OPEN_PERM)
 

@@ -184,6 +184,8 @@ class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
     """The part of ``cpu_s`` in the kernel."""
     lacks_files: bool = False
     """Some of its last files are not saved."""
+    had_wrong_content: bool = False
+    """An overlay has shown it outdated data. As after a collision, no further attempt follows."""
 
 
 class AddJob(Change, frozen=True, kw_only=True):
@@ -334,6 +336,10 @@ def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...], at_us: int) -> No
     record_ends(db, [each.container_id for each in ends if each.outcome != "succeeded"])
     complete = [(e.container_id, e.outcome != "lost" and not e.lacks_files) for e in ends]
     record_rank_ends(db, complete, at_us)
+    db.executemany(
+        f"UPDATE job_attempts SET has_collided = 1 WHERE {_OPEN}",  # noqa: S608
+        ((each.container_id,) for each in ends if each.had_wrong_content),
+    )
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608
         f" peak_bytes = ?6, cpu_s = ?7, system_s = ?8 WHERE {_OPEN}",

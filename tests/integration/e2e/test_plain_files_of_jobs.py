@@ -1,4 +1,4 @@
-"""Within one job, older files behave as in a plain directory, or the job is warned.
+"""Within one job, older files behave as in a plain directory, or the job fails.
 
 Each program runs on a plain directory too, in every way in which a host can serve the files.
 """
@@ -53,7 +53,7 @@ def mapped(name):
 def write(name, mode="r+b"):
     with open(name, mode) as file: file.write(b"z" * 1000)
 """
-WARNING = "had it mapped into memory"
+FAULT = "had it mapped into memory"
 
 
 @pytest.fixture(
@@ -81,7 +81,7 @@ class Lab:
 
     def hostctl(self, *words):
         done = self.daemon.hostctl(*words, cwd=self.directory)
-        assert done.returncode == 0, done.stderr
+        assert bool(done.returncode) == bool(faults_of(done) and "--wait" in words), done.stderr
         return done
 
     def job(self, program, *options):
@@ -113,15 +113,15 @@ def plain(tmp_path):
     return run
 
 
-def warnings_of(done):
-    return [line for line in done.stderr.splitlines() if "warning: this job changed" in line]
+def faults_of(done):
+    return [line for line in done.stderr.splitlines() if "this job will count as failed" in line]
 
 
 def test_links_and_renames_in_a_volume_are_those_of_a_plain_directory(lab, plain):
     lab.in_volume(MAKE)
     done = lab.in_volume(CHANGE + LIST)
     assert done.stdout == plain(CHANGE + LIST)
-    assert not warnings_of(done)
+    assert not faults_of(done)
     assert lab.in_volume(LIST).stdout == plain(LIST)
 
 
@@ -147,8 +147,8 @@ def test_links_and_renames_in_an_input_are_those_of_a_plain_directory(lab, plain
     program += "\nprint(os.listdir('moved'), open('latest').read())"
     done = lab.job(program, "--wait", "--input", f"{lab.volume}:/in")
     assert done.stdout == "['inner'] aab\n"
-    (warning,) = warnings_of(done)
-    assert " /in" in warning
+    (fault,) = faults_of(done)
+    assert " /in" in fault
 
 
 def test_untouched_hard_links_are_no_part_of_a_commit(lab):
@@ -171,12 +171,12 @@ def test_a_name_that_a_client_has_replaced_is_not_joined_again(lab):
     assert "other" not in done.stdout
 
 
-def test_a_change_among_too_many_hard_links_is_warned_of(lab):
+def test_a_change_among_too_many_hard_links_fails_the_job(lab):
     lab.in_volume(f"{MAKE}\nfor n in range({LINKS_MAX}): os.link('matrix', f'other/{{n}}')")
     replace = "open('new', 'w').write('b'); os.rename('new', 'table')"
-    assert not warnings_of(lab.in_volume(replace))
-    (warning,) = warnings_of(lab.in_volume("open('latest', 'a').write('b')"))
-    assert "changed /data/latest, but other names of the same hard link" in warning
+    assert not faults_of(lab.in_volume(replace))
+    (fault,) = faults_of(lab.in_volume("open('latest', 'a').write('b')"))
+    assert "changed /data/latest, but other names of the same hard link" in fault
 
 
 @pytest.mark.parametrize(
@@ -189,29 +189,49 @@ def test_a_change_among_too_many_hard_links_is_warned_of(lab):
     ],
     ids=["worker", "truncated", "renamed", "hard-link"],
 )
-def test_a_short_job_is_warned_of_a_mapping_that_misses_a_change(lab, name, change):
+def test_a_short_job_fails_if_a_mapping_misses_a_change(lab, name, change):
     lab.in_volume(MAKE)
     done = lab.in_volume(f"{MAPPING}view = mapped({name!r})\n{change}\nos._exit(0)")
-    (warning,) = warnings_of(done)
-    assert f"changed /data/{name} while a process {WARNING}" in warning
-    assert "live volume" in warning
+    (fault,) = faults_of(done)
+    assert f"changed /data/{name} while a process {FAULT}" in fault
+    assert "live volume" in fault
+
+
+@pytest.mark.parametrize(
+    ("name", "first"),
+    [("matrix", "os.chmod('matrix', 0o600)"), ("moved", "os.rename('matrix', 'moved')")],
+    ids=["mode", "name"],
+)
+def test_a_file_whose_metadata_has_changed_first_is_watched_too(lab, name, first):
+    lab.in_volume(MAKE)
+    done = lab.in_volume(f"{MAPPING}{first}; view = mapped({name!r}); write({name!r})")
+    (fault,) = faults_of(done)
+    assert f"changed /data/{name} while" in fault
+
+
+def test_such_a_job_keeps_its_files_and_is_not_tried_again(lab):
+    lab.in_volume(MAKE)
+    program = f"{MAPPING}view = mapped('matrix'); write('matrix'); print('ran')"
+    done = lab.in_volume(program, options=("--wait", "--retries", "2"))
+    assert (done.stdout, len(faults_of(done))) == ("ran\n", 1)
+    assert lab.hostctl("volume", "get", lab.volume, "matrix", "-").stdout.startswith("z")
 
 
 @pytest.mark.long
-def test_a_warm_job_is_warned_too(lab):
+def test_a_warm_job_fails_too(lab):
     lab.in_volume(MAKE)
     program = f"{MAPPING}view = mapped('/data/matrix'); write('/data/matrix')"
     (lab.directory / "fill.py").write_text(program)
     done = lab.hostctl("submit", "--warm", "--wait", "--volume", f"{lab.volume}:/data", "fill.py")
-    assert len(warnings_of(done)) == 1
+    assert len(faults_of(done)) == 1
 
 
-def test_a_mapping_of_a_submitted_file_is_warned_of(lab):
+def test_a_mapping_of_a_submitted_file_fails_the_job(lab):
     (lab.directory / "data").mkdir()
     (lab.directory / "data/matrix").write_bytes(b"a" * 5000)
     program = f"{MAPPING}view = mapped('data/matrix'); write('data/matrix'); os.rename('data', 'x')"
-    (warning,) = warnings_of(lab.job(program, "--wait"))
-    assert f"/data/matrix while a process {WARNING}" in warning
+    (fault,) = faults_of(lab.job(program, "--wait"))
+    assert f"/data/matrix while a process {FAULT}" in fault
 
 
 @pytest.mark.parametrize(
@@ -222,15 +242,21 @@ def test_a_mapping_of_a_submitted_file_is_warned_of(lab):
         "open('matrix', 'r+b'); view = mapped('matrix'); write('matrix'); assert view[0] == 122",
         "view = mapped('matrix'); write('matrix', 'ab'); write('table')",
         "view = mapped('matrix'); write('table'); write('new', 'wb'); os.rename('new', 'matrix')",
+        "file = open('matrix'); view = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)"
+        "; write('matrix', 'wb')",
+        "view = mapped('matrix'); os.chmod('matrix', 0o600); view.close(); write('matrix')",
     ],
-    ids=["only-open", "unmapped", "opened-for-writing-first", "appended", "replaced"],
+    ids=[
+        *("only-open", "unmapped", "opened-for-writing-first", "appended", "replaced"),
+        *("private-copy", "only-its-mode"),
+    ],
 )
-def test_a_job_whose_mappings_are_right_is_not_warned(lab, program):
+def test_a_job_whose_mappings_are_right_succeeds(lab, program):
     lab.in_volume(MAKE)
-    assert not warnings_of(lab.in_volume(MAPPING + program))
+    assert not faults_of(lab.in_volume(MAPPING + program))
 
 
-def test_a_running_job_is_warned_and_does_not_wait_for_a_stopped_daemon(lab, daemon):
+def test_a_running_job_is_told_and_does_not_wait_for_a_stopped_daemon(lab, daemon):
     lab.in_volume(MAKE)
     marker = f"waits-{lab.volume}"
     program = f"""{MAPPING}
@@ -254,7 +280,7 @@ signal.sigwait([signal.SIGUSR1]); write('matrix'); open('/{marker}', 'w'); time.
         done = lab.hostctl("logs", job)
         return done.stdout + done.stderr
 
-    wait_for("the warning", lambda: WARNING in log())
+    wait_for("the notice", lambda: FAULT in log())
     lab.hostctl("job", "cancel", job)
 
 

@@ -1,7 +1,8 @@
-"""Warns a job where its overlays have given it another result than a plain directory would.
+"""Fails a job whose overlays have given it another result than a plain directory would.
 
 That is the case when it changes an older file that one of its processes has mapped, and when it
-changes one name of a hard link that could not be joined (``fs/mounts/``).
+changes one name of a hard link that could not be joined (``fs/mounts/``). The job runs to its end
+and keeps its files, but gets no further attempt, which would go on from the wrong results.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from hostd.clock import scaled
 from hostd.errors import Error
@@ -31,6 +34,7 @@ from hostd.model.conflicts import files_text
 from hostd.model.jobs import JobProgram
 from hostd.runtime.allocation import Allocation
 from hostd.runtime.finishing import finish_in_thread
+from hostd.store.work.jobs import AttemptEnd
 
 if TYPE_CHECKING:
     from hostd.jobs.attempt import Jobs
@@ -44,13 +48,13 @@ NOTE: Final = "copy-ups"
 """The note lies beside the upper directory of the job's root."""
 LIVE_VOLUMES: Final = "a live volume has no such limit: hostctl volume create NAME --live"
 _MAPPED: Final = (
-    "warning: this job changed {files} while a process had it mapped into memory, and that mapping"
-    " goes on showing the old content; open the file for writing once before it is mapped;"
-    f" {LIVE_VOLUMES}"
+    "it changed {files} while a process had it mapped into memory, and that mapping went on showing"
+    " the old content; open the file for writing once before it is mapped, or save it under a new"
+    f" name and rename that; {LIVE_VOLUMES}"
 )
 _SPLIT: Final = (
-    "warning: this job changed {files}, but other names of the same hard link keep the old content,"
-    f" because there are more than {LINKS_MAX:,} hard links; {LIVE_VOLUMES}"
+    "it changed {files}, but other names of the same hard link kept the old content, because there"
+    f" are more than {LINKS_MAX:,} hard links; {LIVE_VOLUMES}"
 )
 
 
@@ -73,8 +77,8 @@ class _Place:
         return self.target + path.removeprefix(self.sub_path)
 
 
-class OverlayWarnings:
-    """The warnings of one attempt. Its methods run on the loop."""
+class OverlayFaults:
+    """The faults of one attempt. Its methods run on the loop."""
 
     def __init__(
         self, jobs: Jobs, allocation: Allocation, program: JobProgram, say: Callable[[str], None]
@@ -89,6 +93,7 @@ class OverlayWarnings:
         self._generation = -1
         self._watched: set[str] = set()
         self._told: set[tuple[str, bytes]] = set()
+        self._first_fault = ""
 
     async def watch(self, *, is_before_start: bool = False) -> None:
         """Watch the container and its present overlays, unless they are watched already."""
@@ -105,7 +110,7 @@ class OverlayWarnings:
             try:
                 copy_ups.watch_overlay(root, is_unused=is_before_start)
             except OSError as error:
-                log.warning("a job is not warned of outdated mappings", why=str(error))
+                log.warning("a job is not checked for outdated mappings", why=str(error))
 
     async def run_until(self, has_ended: asyncio.Event, paths: SavedPaths) -> None:
         """Check now and then, and once more when the job has ended."""
@@ -122,6 +127,13 @@ class OverlayWarnings:
             except (Error, OSError) as error:
                 log.warning("a job's changed files are not checked", why=str(error))
             pause_s = max(CHECK_EVERY_S, CHECK_SHARE * (time.monotonic() - started_s))
+
+    def judged(self, end: AttemptEnd) -> AttemptEnd:
+        """Return an attempt's end, which is a failure if it has had wrong content."""
+        if not self._first_fault or end.outcome in ("cancelled", "lost"):
+            return end
+        reason = f"{end.reason}; {self._first_fault}"
+        return replace(end, outcome="failed", reason=reason, had_wrong_content=True)
 
     def _note(self) -> Path:
         assert self._allocation.root is not None, self._allocation.id
@@ -149,10 +161,12 @@ class OverlayWarnings:
             for text, files in found.items():
                 if new := [e for e in map(place.outer, files) if (text, e) not in self._told]:
                     self._told.update((text, path) for path in new)
-                    self._say(text.format(files=await self._files_text(place, new, paths)))
+                    fault = text.format(files=await self._files_text(place, new, paths))
+                    self._first_fault = self._first_fault or fault
+                    self._say(f"this job will count as failed: {fault}")
 
     def _search(self, place: _Place, *, is_last: bool) -> dict[str, list[bytes]]:
-        """Return the files for each warning. This blocks."""
+        """Return the files for each kind of fault. This blocks."""
         inner = cache(lambda paths: frozenset(filter(None, map(place.inner, paths))))
         copy_ups = {inode: inner(paths) for inode, paths in read_note(self._note())}
         copies = ChangedCopies(self._images, place.root, copy_ups)
