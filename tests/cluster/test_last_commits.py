@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import sqlite3
 
 import pytest
 
@@ -70,6 +71,13 @@ class Volume:
         done = self.lab.try_ctl("logs", job)
         return done.stdout + done.stderr
 
+    def writers(self):
+        """Return the containers that the state lists as its writers."""
+        sql = "SELECT container_id FROM volume_writers WHERE volume_id = ?"
+        path = self.lab.host(1).data_dir / "state.db"
+        with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as db:
+            return db.execute(sql, (self.handle.object_id,)).fetchall()
+
     def deploy(self, **options):
         """Return a function that runs a shell script, after a reload if it is asked to."""
         app, name = hostd.App(self.name), self.name
@@ -112,7 +120,7 @@ def test_a_job_reads_what_an_ended_job_has_written_on_any_host(lab, volume, host
         second = volume.job(host, "echo read $(cat /v/model)")
         assert "read today" in volume.log(second)
     assert volume.record(second)["warnings"] == []
-    assert volume.fences() == []
+    assert volume.writers() == []
 
 
 def test_the_wait_is_explained_and_holds_up_no_work_without_that_volume(lab, volume):
@@ -164,7 +172,7 @@ def test_a_job_reads_what_a_call_that_has_returned_has_written(lab, volume, stop
             lab.ctl("-y", "app", "stop", volume.name)
         assert "read today" in volume.log(volume.job(1, "echo read $(cat /v/model)"))
     lab.try_ctl("-y", "app", "stop", volume.name)
-    wait_for("an empty list of writers", lambda: not volume.fences())
+    wait_for("an empty list of writers", lambda: not volume.writers())
 
 
 def stubborn(volume):
