@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 import hostd
+from tests.cluster.jobs import only_open
 from tests.cluster.lab import wait_for
 from tests.support.small_lab import SmallLab
 
@@ -179,3 +180,24 @@ def test_a_start_that_waits_long_for_a_slow_commit_gives_its_room_back(lab):
     finally:
         lab.throttle(1, None)
     assert "read today" in scene.output(second)
+
+
+@pytest.mark.long
+def test_jobs_on_a_silent_host_wait_neither_for_themselves_nor_for_each_other():
+    settings = {"runtime.patience_min_s": 5, "runtime.patience_max_s": 5}
+    with SmallLab(2, settings=settings) as lab:
+        lab.ctl("volume", "create", "shared")
+        options = ("--no-files", "--image", "box", "--cpu", "0.1", "--volume", "shared:/v")
+        script = "[ $HOSTD_ATTEMPT != 1 ] || exec sleep 900"
+        with only_open(lab, lab.host(2)):
+            jobs = [lab.ctl("submit", *options, "--", "sh", "-c", script).strip() for _ in range(2)]
+
+            def states():
+                return {lab.api("GET", f"/jobs/{job}")["state"] for job in jobs}
+
+            wait_for("their starts", lambda: states() == {"running"})
+        lab.cut(2)
+        try:
+            wait_for("their next attempts", lambda: states() == {"succeeded"})
+        finally:
+            lab.heal()
