@@ -43,8 +43,8 @@ def test_the_lab_keeps_its_access_to_an_object(old, kind, marks, expected):
 
 
 def test_a_deleted_volume_comes_back_with_the_access_that_it_had(old):
-    old.add("deleted_volumes", id="vo-open", owner="ada")
-    old.add("deleted_volumes", id="vo-private", owner="ada", is_private=1)
+    old.add("deleted_volumes", id="vo-open", owner="ada", versions="[]")
+    old.add("deleted_volumes", id="vo-private", owner="ada", is_private=1, versions="[]")
     assert old.migrated(GRANTS) == [("vo-open", "*", "change")]
 
 
