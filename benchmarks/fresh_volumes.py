@@ -55,7 +55,7 @@ def handovers(functions: dict[str, Any], rounds: int) -> dict[str, float]:
 
 def maps(functions: dict[str, Any], daemon: DaemonProcess, inputs: int) -> dict[str, float]:
     """Return what a map costs whose inputs each write a file, beside one of empty inputs."""
-    found = {}
+    found: dict[str, float] = {}
     for name in ("plain", "write"):
         before_s = cpu_s(daemon)
         wall_s = timed(partial(list, functions[name].map(range(inputs))))
