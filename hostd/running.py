@@ -442,6 +442,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         partial(host.health.run, daemon.begin_anew),
         work.everywhere.run,
         host.attachments.run,
+        host.locks.run,
         host.live_keeper.run,
         host.live_mounts.run,
         host.pending.run,

@@ -410,6 +410,7 @@ class Control:
             work.credentials,
             work.guests,
             host.commits,
+            host.lab_locks,
             work.guest_consent,
         )
 

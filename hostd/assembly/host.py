@@ -51,6 +51,8 @@ from hostd.runtime.volumes.live.mounts import LiveMounts
 from hostd.runtime.volumes.live.nfs_support import why_no_nfs
 from hostd.runtime.volumes.live.parts import LiveParts
 from hostd.runtime.volumes.live.requests import LiveRequests
+from hostd.runtime.volumes.locks import lab_locks
+from hostd.runtime.volumes.locks.host_locks import HostLocks
 from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.runtime.volumes.writers.commit_waits import CommitWaits
@@ -173,6 +175,7 @@ class Host:
             tokens=TokenFiles(state.issuer, state.run),
             ask_leader=state.lab.variables if state.lab is not None else None,
         )
+        self._wire_locks()
         await self.attachments.adopt(mounts, live)
         self.health.has_directory_users = self.attachments.has_directory_users
         self.gpus = await asyncio.to_thread(
@@ -228,6 +231,20 @@ class Host:
         state.stack.push_async_callback(self.live_mounts.close)
         await self._make_reporter()
 
+    def _wire_locks(self) -> None:
+        """Let the locks of containers on versioned volumes exclude those of all other hosts."""
+        state = self._state
+        self.lab_locks = lab_locks.LabLocks(
+            state.store,
+            state.cluster,
+            ask_here=lambda question: self.locks.answer(question),
+            silent_s=lambda host_id: self.commits.silent_s(host_id),
+        )
+        lab = state.lab
+        obtain = self.lab_locks.obtain if lab is None else partial(lab_locks.ask_leader, lab)
+        self.locks: HostLocks = HostLocks(state.store, self.runtime.lock_trap, self.pending, obtain)
+        self.attachments.locks = self.locks
+
     def _wire_commit_waits(self) -> None:
         """Let containers wait for the last commits of ended work, wherever that has run."""
         state = self._state
@@ -281,6 +298,7 @@ class Host:
             self.meter.offer,
             self.loads.offer,
             self.commits.offer,
+            self.locks.offer,
             self.live_keeper.offer,
             self.caches.offer,
             self.gpu_guard.offer,

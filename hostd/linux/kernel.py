@@ -57,6 +57,7 @@ DATA_ONLY_LAYERS: Final = Feature(
 )
 UPPER_EVENTS: Final = Feature((6, 5), "each commit of a volume checks all files that were written")
 TMPFS_USER_XATTRS: Final = Feature((6, 6))
+SECCOMP_SYNC_WAKE_UP: Final = Feature((6, 6))
 UNIQUE_MOUNT_IDS: Final = Feature((6, 8))
 FUSE_RESEND: Final = Feature((6, 9), "reads that are under way fail if hostd-fs crashes")
 EROFS_FROM_FILES: Final = Feature((6, 12), "each mounted image takes a loop device")

@@ -117,6 +117,7 @@ SERVICES: Mapping[str, Caller] = {
     "upload.room": _LAB,
     "volume.commits": _LAB,
     "volume.live": _LAB,
+    "volume.lock": _LAB,
     "volume.users": _LAB,
     "web.admit": _LAB,
     "web.admit_model": _LAB,

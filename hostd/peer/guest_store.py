@@ -58,6 +58,7 @@ Subject = Literal[
     "version",
     "restraint",
     "commits",
+    "lock",
     "sandbox",
     "image",
     "secret",
@@ -73,7 +74,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
     subject: Subject
     key: str = ""
-    """An id or a name; of ``propose`` the command, and of ``commits`` the question."""
+    """An id or a name; of ``propose`` the command, and of ``commits`` and ``lock`` the question."""
     number: int = 0
 
 

@@ -77,6 +77,8 @@ from hostd.runtime.orphans import OrphanReaper
 from hostd.runtime.shim import HELD_CONTAINERS, HELD_SECRETS, Shim
 from hostd.runtime.spawn import Process, Stdio, adopt_orphans
 from hostd.runtime.spec import BindMount, ContainerSpec, Isolation, OutputSink, Silence
+from hostd.runtime.volumes.locks.lock_trap import LockTrap
+from hostd.runtime.volumes.locks.trap_program import CALL_NUMBERS
 
 log = get_logger(__name__)
 
@@ -153,6 +155,9 @@ class Runtime:
         self.refusals = Refusals(self._network)
         self._orphans = OrphanReaper()
         self.shim = Shim(run_dir, outlive_s=config.outlive_s)
+        self.lock_trap = LockTrap(run_dir)
+        self._traps_locks: bool | None = None
+        self._trying_lock_traps = asyncio.Lock()
         self._init = shutil.which("catatonit")
         self._host: Host | None = None
         self._gvisor_host: Host | None = None
@@ -245,6 +250,8 @@ class Runtime:
             loop = asyncio.get_running_loop()
             host, live = await loop.run_in_executor(self._executor, self._prepare_host, kept)
             self._host = host
+            await loop.run_in_executor(self._executor, self.lock_trap.find)
+            self.lock_trap.begin()
             self._ids.update(each.id for each in live)
             self._namespaces.update({each.id: namespace_of(each) for each in live})
             await self.site.refresh_packages()
@@ -365,7 +372,35 @@ class Runtime:
         log.warning("gVisor is installed and does not work here", why=problem)
         return False
 
-    async def _trial(self, isolation: Isolation = "oci") -> str | None:
+    async def _can_trap_locks(self) -> bool:
+        """Find out by trying, because no container would start with traps that do not work."""
+        async with self._trying_lock_traps:
+            if self._traps_locks is None:
+                problem = await self._try_lock_traps()
+                if problem != TRIAL_TOO_SLOW:
+                    self._traps_locks = problem is None
+                if problem is not None:
+                    log.warning("locks on volumes exclude no other container", why=problem)
+            return bool(self._traps_locks)
+
+    async def _try_lock_traps(self) -> str | None:
+        if os.uname().machine not in CALL_NUMBERS:
+            return f"there are no traps for {os.uname().machine}"
+        try:
+            self.lock_trap.ensure()
+        except OSError as error:
+            return str(error)
+        if self.lock_trap.has_had_listener.is_set():
+            return None
+        if (problem := await self._trial(has_traps=True)) is not None:
+            return problem
+        try:
+            await asyncio.wait_for(self.lock_trap.has_had_listener.wait(), TRIAL_TIMEOUT_S)
+        except TimeoutError:
+            return f"{self.program.name} {self.program.version} passes on no seccomp listener"
+        return None
+
+    async def _trial(self, isolation: Isolation = "oci", *, has_traps: bool = False) -> str | None:
         """Run the init alone in a container; why that did not work, or None."""
         if self._init is None:
             return None  # No container can start; each says so, and so does hostd doctor.
@@ -380,6 +415,7 @@ class Runtime:
             mounts=[BindMount(source=Path(self._init), target="/program")],
             network="none",
             init=False,
+            traps_locks=has_traps,
         )
         limit = asyncio.timeout(TRIAL_TIMEOUT_S)
         try:
@@ -406,6 +442,7 @@ class Runtime:
         for error in results:
             if isinstance(error, BaseException):
                 log.error("container not removed", error=str(error))
+        await self.lock_trap.close()
         await self._network.close()
         if self._host is not None:
             await asyncio.to_thread(sweep.remove_everything, self._host.places)
@@ -437,6 +474,10 @@ class Runtime:
         _check(spec)
         if spec.account and not why_not_confined(host.oci.program):
             spec = replace(spec, is_confined=True)
+        if any(each.shares_locks for each in spec.mounts):
+            # gVisor keeps its programs' locks to itself.
+            has_traps = spec.isolation == "oci" and await self._can_trap_locks()
+            spec = replace(spec, traps_locks=has_traps)
         if spec.id in self._ids:
             raise AlreadyExistsError(f"container {spec.id} exists")
         self._ids.add(spec.id)
@@ -668,7 +709,7 @@ class Runtime:
         master: int | None,
     ) -> Container:
         if host.oci.crun is not None:
-            host.oci.crun.learn(spec.rights, host.oci.root / spec.id)
+            host.oci.crun.learn(_filter_name(spec), host.oci.root / spec.id)
         cgroup = host.places.tree.of_process(pid, self._names.cgroup)
         if not cgroup:  # It has ended already: a zombie is in no group.
             cgroup = host.places.tree.named(self._names.cgroup, spec.id)
@@ -755,6 +796,7 @@ class Runtime:
             files=tuple(files),
             shared_init=self.container(spec.pids_of).pid if spec.pids_of else 0,
             apparmor_profile=host.apparmor.loaded_profile() if host.apparmor else "",
+            lock_trap=self.lock_trap.address if spec.traps_locks else None,
         )
         if spec.is_confined:
             spec = with_linked_sources(spec, bundle)
@@ -763,7 +805,7 @@ class Runtime:
             if not host.limits.pure_v2:  # crun leaves the hierarchies of version 1 writable.
                 points = (str(each.mount_point) for each in host.places.tree.hierarchies)
                 config["linux"]["readonlyPaths"] += points
-            config["annotations"] = host.oci.crun.annotations(spec.rights)
+            config["annotations"] = host.oci.crun.annotations(_filter_name(spec))
             if spec.joins is not None or spec.pids_of:
                 config["mounts"].append(PROC_REMOUNT)
         small_files.write_bytes(bundle / "config.json", _as_json(config))
@@ -831,6 +873,10 @@ class Runtime:
         if self._host is None:
             raise ConflictError("the container runtime is not started")
         return self._host
+
+
+def _filter_name(spec: ContainerSpec) -> str:
+    return f"{spec.rights} with traps" if spec.traps_locks else spec.rights
 
 
 def _check(spec: ContainerSpec) -> None:

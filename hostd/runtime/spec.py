@@ -46,6 +46,8 @@ class BindMount:
     """The container must get the mounts below the source too."""
     may_block: bool = False
     """The source is a directory whose server may be away."""
+    shares_locks: bool = False
+    """It is a versioned volume whose locks must reach the daemon (``volumes/locks/``)."""
 
     def is_directory(self) -> bool:
         """Return whether the source is a directory, without waiting for a server."""
@@ -143,6 +145,8 @@ class ContainerSpec:
             may also end meanwhile.
         joins: it is made around this process, and ``args`` only keep it open for the OCI runtime.
         has_joined: an earlier daemon has made it with ``joins``.
+        traps_locks: its lock calls go through the lock trap. ``Runtime.create`` sets this if a
+            mount needs it, wherever the host can do it.
     """
 
     id: str
@@ -190,6 +194,7 @@ class ContainerSpec:
     follows: bool = False
     joins: Joined | None = None
     has_joined: bool = False
+    traps_locks: bool = False
 
     @property
     def rights(self) -> Profile:

@@ -74,6 +74,7 @@ from hostd.store.files import (
     served_weights,
     storage_layout,
     storage_quotas,
+    volume_locks,
     volume_writers,
     workspace_options,
     workspaces,
@@ -179,6 +180,7 @@ DOMAINS: tuple[Domain, ...] = (
     gang_files.DOMAIN,
     rank_findings.DOMAIN,
     history_limit.DOMAIN,
+    volume_locks.DOMAIN,
     grants.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode_stored(data))),
 )

@@ -85,6 +85,7 @@ from hostd.store.files.saves import Saves
 from hostd.store.files.served_weights import ServedWeights
 from hostd.store.files.storage_layout import StorageLayout
 from hostd.store.files.storage_quotas import StorageQuotas
+from hostd.store.files.volume_locks import VolumeLocks
 from hostd.store.files.volume_writers import VolumeWriters
 from hostd.store.files.workspaces import WorkspaceRows
 from hostd.store.gpu_names import GPUNames
@@ -237,6 +238,7 @@ class Store:
         self.earlier_attempts = EarlierAttempts(reader)
         self.attempt_results = AttemptResults(reader)
         self.fences = Fences(reader)
+        self.volume_locks = VolumeLocks(reader)
         self.volume_writers = VolumeWriters(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)

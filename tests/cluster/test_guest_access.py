@@ -35,6 +35,7 @@ from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, domains
 from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts
+from hostd.store.files.volume_locks import ReleaseLocks
 from hostd.store.lab.accounting import Reading, RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation
 from hostd.store.work.jobs import AttemptEnd, ReportJobAttempts
@@ -54,7 +55,7 @@ OF_THE_LAB = CONTENT | {
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordConflicts", "RecordImage"),
-    "NoteIsolation",
+    *("NoteIsolation", "ReleaseLocks"),
     "SaveLateFiles",
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
@@ -240,6 +241,10 @@ def test_a_guest_is_told_only_what_its_own_containers_need(lab):
         "credential": other.container,
         "identity": "main",
         "commits": json.dumps({"asker": own.container, "volume_ids": [other.volume]}),
+        "lock": json.dumps(
+            {"container_id": own.container, "volume_id": other.volume, "path": "Lw=="}
+            | {"title": "", "takes_row": True, "version": 0}
+        ),
     }
     for subject, key in refused.items():
         with pytest.raises(PermissionDeniedError, match="guest"):
@@ -298,6 +303,7 @@ def test_a_guest_proposes_eleven_commands_and_those_for_its_own_containers(lab):
         replace(commit, volume_id=other.volume, version=2),
         replace(commit, volume_id=other.volume, version=2, writer=other.container),
         replace(commit, volume_id=own.read_only),
+        ReleaseLocks(at_us=1, volume_id=other.volume, container_id=other.container, version=0),
         conflicts_of(own.container, other.volume),
         conflicts_of(other.container, other.volume),
         conflicts_of(own.container, own.read_only),

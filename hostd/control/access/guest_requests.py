@@ -27,6 +27,7 @@ from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
 from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
 from hostd.runtime.volumes.commit_record import LOST_MAX, WRITTEN_MAX
+from hostd.runtime.volumes.locks.lab_locks import LabLocks, LockRequest
 from hostd.runtime.volumes.writers.host_commits import CommitsQuestion
 from hostd.scheduler.private_data import OWN, SAVED_HOME, WORKSPACE, Withheld, secrets_in
 from hostd.store import CommitVolume, RecordImage, domains
@@ -34,6 +35,7 @@ from hostd.store.change import Change
 from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
 from hostd.store.files.attempt_files import SaveLateFiles
+from hostd.store.files.volume_locks import ReleaseLocks
 from hostd.store.lab.accounting import RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation, Order
 from hostd.store.work.job_volumes import MountedVersion
@@ -59,6 +61,7 @@ if TYPE_CHECKING:
 DELIVERED_S = 60.0
 """For so long an image that has arrived is not looked through again; unnamed, it may go later."""
 REASON_CHARACTERS_MAX = 4_000
+PATH_BYTES_MAX = 8_192
 
 
 @dataclass(frozen=True)
@@ -78,6 +81,7 @@ class GuestRequests:
     credentials: ContainerCredentials
     guests: GuestGrants
     commits: LabCommits
+    locks: LabLocks
     consent: GuestConsent
     delivered: dict[ImageId, float] = field(default_factory=dict)
     """The images that have arrived from guests lately, each with its time."""
@@ -321,6 +325,23 @@ class _Guest:
             await self.volume(Request("volume", volume_id))
         return await self._leader.commits.outstanding(question)
 
+    async def lock(self, request: Request) -> object:
+        try:
+            wanted = msgspec.json.decode(request.key, type=LockRequest)
+        except msgspec.MsgspecError as error:
+            raise InvalidError(f"the question of guest {self._id} is damaged: {error}") from error
+        grant = await self._grant(wanted.container_id)
+        await self._mounted(wanted.volume_id, [grant], writes=False)
+        if len(wanted.path) > PATH_BYTES_MAX:
+            raise InvalidError(f"guest {self._id} has asked for the lock of too long a path")
+        title = VolumeAuthor.of(grant.held).title
+        return await self._leader.locks.obtain(replace(wanted, title=title), self._id)
+
+    async def release_locks(self, command: ReleaseLocks) -> Change:
+        await self._grant(command.container_id, may_have_ended=True)
+        newest = await self._store.volumes.latest(command.volume_id)
+        return replace(command, version=min(command.version, newest.version if newest else 0))
+
     async def _mounted(
         self, volume_id: str, grants: list[Grant], *, writes: bool
     ) -> ObjectRow | None:
@@ -461,6 +482,7 @@ QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
     "version": _Guest.version,
     "restraint": _Guest.restraint,
     "commits": _Guest.commits,
+    "lock": _Guest.lock,
     "sandbox": _Guest.sandbox,
     "image": _Guest.image,
     "secret": _Guest.secret,
@@ -475,6 +497,7 @@ COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     RecordReadings: _Guest.record_readings,
     CommitVolume: _Guest.commit_volume,
     conflicts.RecordConflicts: _Guest.record_conflicts,
+    ReleaseLocks: _Guest.release_locks,
     NoteIsolation: _Guest.note_isolation,
     RecordImage: _Guest.record_image,
 }

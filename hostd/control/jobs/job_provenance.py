@@ -153,7 +153,7 @@ class Provenance:
             image_names=list(image.names) if image is not None else [],
             mount_paths=[each.path for each in row.program.mounts],
             volumes=_volume_reads(row, reads),
-            unrecorded=unrecorded(row, reads),
+            unrecorded=unrecorded(row, reads) + await self._brought_by_locks(found, reads),
             changes=await self._changes(found),
             replay_of=row.program.replay_of,
             is_kept=is_kept,
@@ -375,8 +375,25 @@ class Provenance:
             size_bytes=manifest.size_bytes if manifest else 0,
         )
 
+    async def _brought_by_locks(self, found: Found, reads: Sequence[ReadRow]) -> list[str]:
+        """Return a sentence for each volume of which a job has seen more than one version."""
+        names = {each.volume_id: each.name for each in reads}
+        return [
+            "it has taken locks after other work, and so has also read later versions of volume"
+            f" {names[volume_id]} ({first if first == last else f'{first} to {last}'} at least)"
+            for volume_id, first, last in await self.store.volume_locks.versions_of(
+                found.row.id, found.position
+            )
+            if volume_id in names
+        ]
+
     async def _check_stored(self, found: Found, reads: Sequence[ReadRow]) -> None:
         row, gone = found.row, []
+        if further := await self._brought_by_locks(found, reads):
+            raise ConflictError(
+                f"{found.title} cannot be replayed: {further[0]}",
+                hint="hostctl job rerun runs it on today's data",
+            )
         if row.terms.is_as_user:
             raise ConflictError(
                 f"{found.title} cannot be replayed: {unrecorded(row, reads)[0]}",

@@ -5,6 +5,8 @@ finds the conflict. A program may still write just after that check, so no file 
 it is swapped into the staging directory, checked again, and swapped back if it has changed. One
 that changes even there is given back under another name.
 
+A file that programs lock keeps its inode and is rewritten in place, but never under a lock.
+
 The steps of each round are noted before they are taken. So the next daemon knows which files came
 from others, and does not commit them as the container's own.
 """
@@ -27,6 +29,7 @@ import msgspec
 from hostd.errors import Error
 from hostd.fs.cas import CAS
 from hostd.fs.following.local_files import LocalFile, local_file
+from hostd.fs.following.rewriting import LockedFiles, new_pieces, rewrite
 from hostd.fs.following.staging import Staging
 from hostd.fs.following.steps import Step
 from hostd.fs.rootfs import RootFS
@@ -45,6 +48,8 @@ LOG_BYTES_MAX: Final = 16 << 20
 """A file of up to this size that has grown is fetched, to see whether it was only appended to."""
 _CHANGED_HERE: Final = (*REPLACED, errno.EEXIST, errno.ENOTEMPTY, errno.EXDEV, errno.EISDIR)
 _NAME_BYTES_MAX: Final = 200
+_REWRITING: Final = "rewriting"
+"""A file of this name in the staging directory has the step that is being taken in place."""
 
 
 @dataclass
@@ -54,6 +59,10 @@ class Outcome:
     left: list[Step] = field(default_factory=list)
     obstacles: dict[bytes, str] = field(default_factory=dict)
     """Why a path was left, where no commit of the container will resolve that."""
+    spared: set[bytes] = field(default_factory=set)
+    """The paths that were left because of a lock."""
+    problem: str = ""
+    """Why a file could not be fetched or written."""
 
 
 class Delivery:
@@ -65,42 +74,75 @@ class Delivery:
         self._rounds = sorted(int(each.stem) for each in self._staging.top.glob("*.steps"))
         """The times of the rounds whose files are still staged, on the monotonic clock."""
         self.close = self._staging.close
+        self._rewriting = self._staging.top / _REWRITING
+        self.finish_rewrite()
 
-    def blobs_for(self, step: Step) -> dict[Digest, int]:
+    def blobs_for(self, step: Step, *, is_in_place: bool = False) -> dict[Digest, int]:
         """Return the blobs that must be on this host before a step, with their sizes."""
         new = step.new
         if new is None or content_key(new) == content_key(step.old):
             return {}
+        if is_in_place and _is_rewrite(step):
+            return {each.digest: each.size for _, each in new_pieces(step.old, new) if each.digest}
         if self._staging.is_lazy(new) and not _may_have_grown(step.old, new):
             return {}
         return {each.digest: each.size for each in pieces_of(new) if each.digest}
 
     def apply(
-        self, steps: Sequence[Step], stamp_at: Callable[[bytes], int], outcome: Outcome
+        self,
+        steps: Sequence[Step],
+        stamp_at: Callable[[bytes], int],
+        outcome: Outcome,
+        locked: LockedFiles | None = None,
     ) -> list[Step]:
         """Take and return all steps that destroy nothing. Add the others to the outcome."""
         number, lower, taken = time.monotonic_ns(), self._lower(), list[Step]()
         self._rounds.append(number)
         self._note_of(number).write_bytes(msgspec.msgpack.encode(steps))
-        missing = {each.path for each in outcome.left}
+        missing, locked = {each.path for each in outcome.left}, locked or LockedFiles()
         for index, step in enumerate(steps):
             is_taken = False
             try:
                 if missing.isdisjoint((step.path, step.path.rpartition(b"/")[0])):
                     with local_file(self._root, step.path) as file:
-                        if step.old is not None and file.is_open_for_writing():
+                        stamp = stamp_at(step.path)
+                        if _is_made_here_too(step, file):
+                            is_taken = True
+                        elif step.path in locked.held:
+                            _spare(step, file, lower, locked)
+                        elif step.path in locked.in_place and _stays(step, file, locked):
+                            is_taken = self._rewrite(step, file, lower, stamp, locked)
+                        elif step.old is not None and file.is_open_for_writing():
                             outcome.obstacles[step.path] = "it is open for writing"
-                        elif _is_unchanged(file, step, lower, stamp_at(step.path)):
+                        elif _is_unchanged(file, step, lower, stamp):
                             is_taken = self._take(step, file, b"%d-%d" % (number, index))
             except (Error, OSError) as error:
                 if isinstance(error, Error):
-                    outcome.obstacles[step.path] = error.text
+                    outcome.problem = outcome.obstacles[step.path] = error.text
                 elif error.errno not in _CHANGED_HERE:
-                    outcome.obstacles[step.path] = str(error.strerror)
+                    outcome.problem = outcome.obstacles[step.path] = str(error.strerror)
             (taken if is_taken else outcome.left).append(step)
             if not is_taken:
                 missing.add(step.path)
+        outcome.spared |= locked.spared
         return taken
+
+    def finish_rewrite(self) -> None:
+        """Complete a file whose rewrite was broken off, before it can pass for a change here."""
+        try:
+            step = msgspec.msgpack.decode(self._rewriting.read_bytes(), type=Step)
+        except FileNotFoundError, msgspec.DecodeError:
+            return  # None has begun.
+        assert step.new is not None, step.path
+        with (
+            contextlib.suppress(FileNotFoundError, NotADirectoryError),
+            local_file(self._root, step.path) as file,
+            file.pinned(step.new) as path,
+        ):
+            if path is not None:
+                rewrite(self._cas, path, step.old, step.new)
+                _set_attributes(path, step.old, self._as_shown(step.new))
+        self._rewriting.unlink()
 
     def noted_steps(self) -> Iterator[list[Step]]:
         """Yield, for each recent round, the steps whose result the overlay shows."""
@@ -137,6 +179,25 @@ class Delivery:
             self._note_of(self._rounds.pop(0)).unlink(missing_ok=True)
         return rescued
 
+    def _rewrite(
+        self, step: Step, file: LocalFile, lower: LowerLayers, stamp: int, locked: LockedFiles
+    ) -> bool:
+        old, new = step.old, step.new
+        if new is None:  # It is a lock file that a program has just opened.
+            return False
+        self.finish_rewrite()
+        # A program may create or truncate a file before it locks it.
+        is_empty = os.lstat(file.name, dir_fd=file.parent).st_size == 0
+        if not (is_empty if old is None else file.holds(old, lower, stamp)):
+            return file.holds(new, lower) or (is_empty and step.path in locked.locking)
+        blobs = self.blobs_for(step, is_in_place=True)
+        for digest in blobs:  # Nothing must be missing once the file has been touched.
+            os.close(self._cas.open(digest))
+        self._cas.check_data_disk(max(new.size - (old.size if old else 0), 0))
+        self._rewriting.write_bytes(msgspec.msgpack.encode(step))
+        self.finish_rewrite()
+        return True
+
     def _take(self, step: Step, file: LocalFile, name: bytes) -> bool:
         old, new = step.old, step.new and self._as_shown(step.new)
         staged, visible = (self._staging.fd, name), (file.parent, file.name)
@@ -170,13 +231,7 @@ class Delivery:
                 return False
             if not (is_same or self._appended(old, new, path, file)):
                 return False
-            os.chown(path, new.uid, new.gid)
-            os.chmod(path, stat.S_IMODE(new.mode))
-            for key in old.xattrs.keys() - new.xattrs.keys():
-                os.removexattr(path, key)
-            for key, value in new.xattrs.items():
-                os.setxattr(path, key, value)
-            os.utime(path, ns=(new.mtime_ns, new.mtime_ns))
+            _set_attributes(path, old, new)
         return True
 
     def _appended(self, old: Node, new: Node, path: str, file: LocalFile) -> bool:
@@ -230,6 +285,52 @@ class Delivery:
             return msgspec.msgpack.decode(self._note_of(number).read_bytes(), type=list[Step])
         except FileNotFoundError, msgspec.DecodeError:
             return []  # The note was not finished, so none of its steps was taken.
+
+
+def _set_attributes(path: str, old: Node | None, new: Node) -> None:
+    os.chown(path, new.uid, new.gid)
+    os.chmod(path, stat.S_IMODE(new.mode))
+    for key in old.xattrs.keys() - new.xattrs.keys() if old else ():
+        if os.fsdecode(key) in os.listxattr(path):
+            os.removexattr(path, key)
+    for key, value in new.xattrs.items():
+        os.setxattr(path, key, value)
+    os.utime(path, ns=(new.mtime_ns, new.mtime_ns))
+
+
+def _is_made_here_too(step: Step, file: LocalFile) -> bool:
+    """Return whether a new directory is there already. Others' files then go into it."""
+    if step.old is not None or step.new is None or not step.new.is_dir:
+        return False
+    status = status_of(file.parent, file.name)
+    return status is not None and stat.S_ISDIR(status.st_mode)
+
+
+def _is_rewrite(step: Step) -> bool:
+    nodes = (each for each in (step.old, step.new) if each is not None)
+    return step.new is not None and all(stat.S_ISREG(each.mode) for each in nodes)
+
+
+def _stays(step: Step, file: LocalFile, locked: LockedFiles) -> bool:
+    """Return whether a file that programs lock is there, and must keep its inode."""
+    status = status_of(file.parent, file.name)
+    if status is None or not stat.S_ISREG(status.st_mode):
+        return False
+    if step.new is None:
+        return step.path in locked.open and not status.st_size
+    return _is_rewrite(step)
+
+
+def _spare(step: Step, file: LocalFile, lower: LowerLayers, locked: LockedFiles) -> None:
+    """Note a file under a lock as outdated, unless its content would stay."""
+    new = step.new
+    if new is None:
+        status = status_of(file.parent, file.name)
+        is_outdated = status is not None and status.st_size > 0
+    else:
+        is_outdated = content_key(step.old) != content_key(new) and not file.holds(new, lower)
+    if is_outdated:
+        locked.spared.add(step.path)
 
 
 def _is_unchanged(file: LocalFile, step: Step, lower: LowerLayers, stamp: int) -> bool:

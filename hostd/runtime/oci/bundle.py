@@ -18,7 +18,7 @@ from typing import Any
 
 from hostd.fs.shifted import FIRST_ID, IDS, id_ranges
 from hostd.runtime.oci.rootfs import User
-from hostd.runtime.oci.seccomp import oci_profile
+from hostd.runtime.oci.seccomp import oci_profile, with_lock_traps
 from hostd.runtime.oci.threads import PIDS_MIN, default_pids_max
 from hostd.runtime.spec import BindMount, ContainerSpec, DeviceNode, Profile
 
@@ -189,6 +189,8 @@ class Placement:
     """The host's pid of the init of the container that ``ContainerSpec.pids_of`` names."""
     apparmor_profile: str = ""
     """The name of a loaded profile, if the host has one."""
+    lock_trap: Path | None = None
+    """The socket that takes the listener of its lock calls, if those are trapped."""
 
 
 def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -> dict[str, Any]:
@@ -198,6 +200,9 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
     is_covered = spec.profile != "login" or placement.user.uid == 0
     process = make_process(spec, placement.user, limits)
     add_apparmor_profile(process, spec, placement.apparmor_profile)
+    seccomp = oci_profile(spec.rights)
+    if placement.lock_trap is not None:
+        seccomp = with_lock_traps(seccomp, str(placement.lock_trap))
     return {
         "ociVersion": "1.0.2",
         "process": process,
@@ -216,7 +221,7 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
             "namespaces": _namespaces(spec, placement),
             **_id_mappings(spec, placement.user),
             **({"rootfsPropagation": "rslave"} if spec.follows else {}),
-            "seccomp": oci_profile(spec.rights),
+            "seccomp": seccomp,
             "maskedPaths": [*MASKED_PATHS, *limits.thermal_paths] if is_covered else [],
             "readonlyPaths": list(READONLY_PATHS) if is_covered else [],
         },

@@ -136,7 +136,12 @@ PERSONALITIES = (0x0, 0x0004_0000, 0x0002_0000, 0xFFFF_FFFF)
 """The plain one, without address randomisation (debuggers), an old version number, and a query."""
 PER_LINUX32, PERSONALITY_QUERY_BIT = 0x8, 0x8000_0000
 
+LOCK_COMMANDS = (6, 7, 37, 38)
+"""F_SETLK, F_SETLKW, F_OFD_SETLK and F_OFD_SETLKW of fcntl(2)."""
+LOCK_UN = 8
+
 _ALLOW = "SCMP_ACT_ALLOW"
+_NOTIFY = "SCMP_ACT_NOTIFY"
 _ERRNO = "SCMP_ACT_ERRNO"
 
 
@@ -185,6 +190,28 @@ def oci_profile(profile: Profile, machine: str | None = None) -> Mapping[str, An
             *(_template_rules() if profile == "template" else ()),
         ],
     }
+
+
+def with_lock_traps(profile: Mapping[str, Any], listener_path: str) -> dict[str, Any]:
+    """Return a list in which the calls that take locks wait for whoever listens at a socket."""
+    rules = [
+        _rule(["flock"], action=_NOTIFY, args=[_masked(1, LOCK_UN, 0)]),
+        *(_rule(["fcntl"], action=_NOTIFY, args=[_equals(1, n)]) for n in LOCK_COMMANDS),
+    ]
+    if profile["defaultAction"] != _ALLOW:
+        low, high = min(LOCK_COMMANDS), max(LOCK_COMMANDS)
+        between = (n for n in range(low, high) if n not in LOCK_COMMANDS)
+        rules += [
+            _rule(["flock"], args=[_masked(1, LOCK_UN, LOCK_UN)]),
+            _rule(["fcntl"], args=[_compared(1, "LT", low)]),
+            *(_rule(["fcntl"], args=[_equals(1, n)]) for n in between),
+            _rule(["fcntl"], args=[_compared(1, "GT", high)]),
+        ]
+    others = [
+        {**each, "names": [name for name in each["names"] if name not in ("fcntl", "flock")]}
+        for each in profile["syscalls"]
+    ]
+    return {**profile, "syscalls": [*others, *rules], "listenerPath": listener_path}
 
 
 # A rule cannot say "otherwise". So a call that is allowed for some arguments needs rules of its own

@@ -6,11 +6,13 @@ import asyncio
 import contextlib
 import itertools
 from collections.abc import Callable, Sequence
-from typing import Final
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Final
 
 from hostd.errors import Error
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.following.delivery import Delivery, Outcome
+from hostd.fs.following.rewriting import LockedFiles
 from hostd.fs.following.staging import remove_attached
 from hostd.fs.following.steps import Step, hint_of, in_order_of_writing, steps_between
 from hostd.fs.saving.merging import content_key
@@ -19,6 +21,9 @@ from hostd.fs.tree import whiteout
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
+
+if TYPE_CHECKING:
+    from hostd.runtime.volumes.locks.mount_locks import MountLocks
 
 ROUND_STEPS: Final = 2_000
 """So many steps are noted together. A container that stops waits for one round at most."""
@@ -67,7 +72,11 @@ class Follower:
         return sum(sum(self.delivery.blobs_for(each).values()) for each in whole) > REMOUNT_BYTES
 
     async def apply(
-        self, steps: Sequence[Step], image: ImageId, is_wanted: Callable[[], bool]
+        self,
+        steps: Sequence[Step],
+        image: ImageId,
+        is_wanted: Callable[[], bool],
+        locks: MountLocks | None = None,
     ) -> Outcome:
         """Take the steps to a version, for as long as they are wanted. Return those left over."""
         total = Outcome()
@@ -77,12 +86,21 @@ class Follower:
                 total.left += steps[start:]
                 break
             some = steps[start : start + ROUND_STEPS]
-            blobs = {d: size for each in some for d, size in self.delivery.blobs_for(each).items()}
+            await self._fetch(some, is_in_place=False)
+            paths = [each.path for each in some]
+            async with locks.at_rest(paths) if locks else nullcontext(LockedFiles()) as locked:
+                await self._fetch([e for e in some if e.path in locked.in_place], is_in_place=True)
+                await asyncio.to_thread(self._apply, some, total, locked)
+        self.image, self._hints = image, [await asyncio.to_thread(hint_of, total.left)]
+        if locks is not None:
+            locks.note_delivered(total)
+        return total
+
+    async def _fetch(self, steps: Sequence[Step], *, is_in_place: bool) -> None:
+        needs = (self.delivery.blobs_for(each, is_in_place=is_in_place) for each in steps)
+        if blobs := {digest: size for each in needs for digest, size in each.items()}:
             with contextlib.suppress(Error):  # The step that lacks its blob reports that.
                 await self._fs.have_blobs(blobs)
-            await asyncio.to_thread(self._apply, some, total)
-        self.image, self._hints = image, [await asyncio.to_thread(hint_of, total.left)]
-        return total
 
     def _plan(self, image: ImageId) -> list[Step] | None:
         seen, newest = self._overlay.seen().root, view_of(self._images, image).tree.root
@@ -107,10 +125,10 @@ class Follower:
         )
         return [*self._hints, *(self._images.patches.layer(e) for p in pairs for e in p if e)]
 
-    def _apply(self, steps: Sequence[Step], total: Outcome) -> None:
+    def _apply(self, steps: Sequence[Step], total: Outcome, locked: LockedFiles) -> None:
         cache = self._overlay.reader.cache
         stamp_at = (lambda _: UNKNOWN) if cache is None else cache.stamp_at
-        taken = self.delivery.apply(steps, stamp_at, total)
+        taken = self.delivery.apply(steps, stamp_at, total, locked)
         self._overlay.note_steps(taken)
         self._added_names += sum((e.old is None) - (e.new is None) for e in taken)
 

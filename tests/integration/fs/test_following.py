@@ -12,6 +12,7 @@ import pytest
 
 from hostd.fs import CAS, Tree, ingest_directory, merge_layer
 from hostd.fs.following.delivery import Outcome
+from hostd.fs.following.rewriting import LockedFiles
 from hostd.fs.saving.layer_saver import PATCHED_ENTRIES_MIN, LayerSaver
 from hostd.fs.saving.overlay import STUBS
 from hostd.fs.saving.reader import WATCH_FROM
@@ -311,3 +312,42 @@ async def test_a_file_of_an_image_that_is_named_like_a_stub_stands_for_no_blob(h
         (root.path / name).chmod(0o600)
         layer = LayerSaver(host.images, root, Scope(), ImageConfig()).save(is_last=True)
         assert host.cas.read(host.blob_of(layer, name.encode())) == bytes(5_000)
+
+
+@pytest.mark.parametrize("way", ["erofs", "fuse"])
+@pytest.mark.parametrize("is_broken_off", [False, True])
+async def test_a_locked_file_is_rewritten_in_place(host, source, way, is_broken_off, monkeypatch):
+    old, new = os.urandom(50_000), os.urandom(30_000)
+    (source / "db").write_bytes(old)
+
+    def break_off(_cas, path, *_):
+        with open(path, "r+b") as file:
+            file.write(new[:100])
+        raise SystemExit
+
+    async with two_mounts(host, source, way) as (volume, one, other):
+        one.write("db", new)
+        steps, delivery = await other.follower.plan(volume.image), other.follower.delivery
+        with await asyncio.to_thread(open, other.path / "db", "r+b", 0) as kept:
+            outcome = Outcome()
+            assert not delivery.apply(steps, lambda _: 0, outcome, LockedFiles(held={b"/db"}))
+            assert outcome.spared == {b"/db"}
+            with monkeypatch.context() as patch, contextlib.suppress(SystemExit):
+                if is_broken_off:
+                    patch.setattr("hostd.fs.following.delivery.rewrite", break_off)
+                delivery.apply(steps, lambda _: 0, Outcome(), LockedFiles(in_place={b"/db"}))
+            other.restart()
+            assert kept.read() == new
+        assert not other.commit()
+
+
+async def test_files_of_others_come_into_a_directory_that_was_made_here_too(host, source):
+    async with two_mounts(host, source) as (volume, one, other):
+        for mount in (one, other):
+            (mount.path / "runs").mkdir()
+        (other.path / "runs/own").touch()
+        one.write("runs/theirs", b"1")
+        assert await other.follow() == Outcome()
+        other.commit()
+        assert sorted(os.listdir(other.path / "runs")) == ["own", "theirs"]
+        assert await on_disk(host, other.path) == contents(volume.tree())
