@@ -14,7 +14,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from hostd.runtime.runtime import Runtime
     from hostd.runtime.volumes.live.attached import AttachedLiveVolume
     from hostd.runtime.volumes.live.mounts import LiveMounts
+    from hostd.runtime.volumes.locks.host_locks import HostLocks
 
 log = get_logger(__name__)
 
@@ -205,6 +206,7 @@ class Attachments:
         """Of containers that have ended, until their last commits are done."""
         self.waits: CommitWaits | None = None
         """Is set when the host's allocations exist, which its answers need."""
+        self.locks: HostLocks | None = None
         self._ended: list[str] = []
         """Containers of an earlier daemon that did not go on."""
 
@@ -452,8 +454,12 @@ class Attachments:
             left = [text for volume in held.all_volumes for text in await volume.close()]
             for text in left:
                 held.user.notify(text)
+            if self.locks is not None:
+                await self.locks.release(container_id)
         finally:
             del self._closing[container_id]
+            if self.locks is not None:
+                self.locks.remove(container_id)
         for path in held.buckets:
             assert self._buckets is not None
             await self._buckets.release(path)
@@ -591,7 +597,9 @@ class Attachments:
             return await self._mount_bucket(held, mount, environment)
         if self._live is not None and (row := await self._store.live_volumes.get(mount.volume_id)):
             return await self._add_live(held, mount).open(row)
-        return await self._add_volume(container_id, held, mount, is_shifted).open()
+        volume = self._add_volume(container_id, held, mount, is_shifted)
+        shares_locks = self.locks is not None and volume.follows and mount != JOBS_MOUNT
+        return replace(await volume.open(), shares_locks=shares_locks)
 
     def _add_live(self, held: _Held, mount: VolumeMount) -> AttachedLiveVolume:
         assert self._live is not None
@@ -641,6 +649,10 @@ class Attachments:
             held.user, name, mount, self._parts, is_shifted=is_shifted, owner=held.access.owner
         )
         volume.expects_deliveries = not held.is_job
+        # A template has traps only because its copies inherit them.
+        is_template = container_id.startswith("tp-")
+        if self.locks is not None and follows and mount != JOBS_MOUNT and not is_template:
+            volume.locks = self.locks.add(name, volume)
         held.volumes.append(volume)
         return volume
 

@@ -17,6 +17,7 @@ from hostd.migrations.state import (
     members,
     rented_work,
     volume_history,
+    volume_locks,
 )
 
 _EXTEND_META: Final = """
@@ -113,3 +114,4 @@ def migrate(db: sqlite3.Connection) -> None:
     rented_work.migrate(db)
     collisions.migrate(db)
     volume_history.migrate(db)
+    volume_locks.migrate(db)

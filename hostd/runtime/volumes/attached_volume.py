@@ -19,7 +19,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from hostd.errors import ConflictError, Error, InvalidError
 from hostd.fs import Node, RootFS
@@ -35,6 +35,9 @@ from hostd.runtime.volumes.live_mount import change_inside
 from hostd.runtime.volumes.notices import VolumeUser
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.write_watch import WatchedLayer, WriteWatch
+
+if TYPE_CHECKING:
+    from hostd.runtime.volumes.locks.mount_locks import MountLocks
 
 log = get_logger(__name__)
 
@@ -77,6 +80,8 @@ class AttachedVolume(CommittingVolume):
         """``attend`` lets it catch up."""
         self.expects_deliveries = True
         """Its follower is made before the container runs, which could see the making."""
+        self.locks: MountLocks | None = None
+        """Its locks are shared with other containers. This is set before it is mounted."""
         self._host = host or HostView()
         self._pid = 0
         self._standstill: Standstill | None = None
@@ -179,6 +184,26 @@ class AttachedVolume(CommittingVolume):
                 f" which cannot be shown here: {why}",
                 hint="let the program that uses this file close it, or start a new container",
             )
+
+    async def catch_up_for_lock(self, version: int) -> None:
+        """Catch up to at least a version. Files that stay behind are named, and stop nothing."""
+        if self._host.newest_version(self.mount.volume_id) < version:
+            await self._parts.writer.wait_current()
+        self._notices.not_followed(await self._alone(lambda: self._catch_up(self._pid)))
+
+    async def commit_for_lock(self) -> int:
+        """Commit before a lock passes on, and return the newest version.
+
+        It decides no collision, because there is no work here that it could fail.
+        """
+        await self._alone(partial(self._commit, is_draft=True, is_automatic=True))
+        if self._is_closing:
+            raise ConflictError("its container has just ended")
+        return (await self._parts.writer.newest(self.mount.volume_id))[0]
+
+    def tell(self, text: str) -> None:
+        """Give the container's owner a notice about this volume, once."""
+        self._notices.tell(text)
 
     async def follow(self, pid: int, standstill: Standstill) -> None:
         """Show each new version to the container of a process, until cancelled."""
@@ -303,7 +328,7 @@ class AttachedVolume(CommittingVolume):
                     f" {path_text(user) or self.mount.path} is no longer in use"
                 )
             wanted = [each for each in steps if not self._removes_mount_point(each)]
-            outcome = await follower.apply(wanted, image, lambda: not self._is_closing)
+            outcome = await follower.apply(wanted, image, lambda: not self._is_closing, self.locks)
             self._has_left_steps |= bool(outcome.left)
             if not outcome.left and len(wanted) == len(steps):
                 overlay.committed.seen = version
@@ -360,6 +385,8 @@ class AttachedVolume(CommittingVolume):
             self._notices.rescued(old, new)
 
     async def _on_mounted(self, overlay: VolumeOverlay) -> None:
+        if self.locks is not None:
+            self.locks.add_overlay(overlay)
         self._reached = max(self._reached, overlay.committed.seen)
         # Most jobs never need a follower. One that an earlier daemon had must finish its round.
         had_follower = overlay.root.upper.with_name("staging").is_dir()
@@ -372,6 +399,8 @@ class AttachedVolume(CommittingVolume):
             self._followers[overlay].note_commit(own)
 
     async def _on_unused(self, overlay: VolumeOverlay) -> None:
+        if self.locks is not None:
+            self.locks.remove_overlay(overlay)
         if (layer := self._watched.pop(overlay, None)) is not None:
             await asyncio.to_thread(self._host.writes.release, layer)
         if (follower := self._followers.pop(overlay, None)) is not None:

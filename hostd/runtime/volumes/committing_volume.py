@@ -325,7 +325,10 @@ class CommittingVolume:
             await self._commit(is_draft=True)
 
     async def _commit(self, *, is_draft: bool = False, is_automatic: bool = False) -> int:
-        """Commit all overlays. A draft decides no collision; see ``commit`` for the others."""
+        """Commit all overlays. A draft decides no collision; see ``commit`` for the others.
+
+        Somebody waits for an automatic draft, so that leaves no file for the next commit.
+        """
         version, self._uncommitted = self._seen, []
         for overlay in () if self.mount.read_only else self._overlays:
             version = await self._commit_overlay(
@@ -347,7 +350,7 @@ class CommittingVolume:
         try:
             reading = await self._read(
                 overlay,
-                is_background=is_draft,
+                is_background=is_draft and not is_automatic,
                 allows_partial=is_draft or is_automatic or self._is_closing,
             )
         except Error, OSError:
