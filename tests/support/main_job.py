@@ -19,6 +19,8 @@ STEPS = [
     "tutorial",
     "the workspace follows its volumes",
     "the workspace saved its file",
+    "warm calls see each others files",
+    "a lock carries its table",
 ]
 
 

@@ -1,4 +1,5 @@
-# The main job on a lab's kernel: an upgrade under a running job, the tutorial, and a workspace.
+# The main job on a lab's kernel: an upgrade under a running job, the tutorial, a workspace,
+# and work that shares a volume.
 # tests/support/main_job.py writes the files that it needs into $SHARE. The caller has read
 # steps.sh, has started the last release, and has defined the function "upgrade".
 # shellcheck shell=sh disable=SC2016,SC2154 # Jobs expand their own scripts.
@@ -75,8 +76,33 @@ follow_volumes_in_a_workspace() {
     ok the workspace saved its file
 }
 
+share_files_between_warm_calls_and_under_a_lock() {
+    cat >rounds.py <<'EOF'
+import pathlib, hostd
+app = hostd.App("rounds")
+model, mounts = pathlib.Path("/v/model"), {"/v": hostd.Volume.from_name("versioned")}
+@app.function(volumes=mounts, cpu=0.1)
+def train(number): model.write_text(number)
+@app.function(volumes=mounts, cpu=0.1)
+def evaluate(): return model.read_text()
+@app.local_entrypoint()
+def main():
+    print(*(train.remote(number) or evaluate.remote() for number in "1234"), file=open("evaluated", "w"))
+EOF
+    mkdir rounds
+    mv rounds.py rounds
+    (cd rounds && hostctl run rounds.py </dev/null)
+    expect "1 2 3 4" cat rounds/evaluated
+    ok warm calls see each others files
+    hostctl submit --no-files --wait --cpu 0.1 --array 1-2 --volume versioned:/v -- sh -ec \
+        'for _ in 1 2 3; do flock /v/lock sh -c "echo row >>/v/table"; done'
+    expect "row row row row row row" hostctl volume get versioned table -
+    ok a lock carries its table
+}
+
 main_job() {
     upgrade_under_a_job
     follow_the_tutorial
     follow_volumes_in_a_workspace
+    share_files_between_warm_calls_and_under_a_lock
 }
