@@ -12,7 +12,7 @@ from tests.support.impatient_story import STEPS, ImpatientStory
 from tests.support.seeds import first_seed
 from tests.support.small_lab import SmallLab
 
-pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.own_python, pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 FIRST = first_seed("HOSTD_STORY_FIRST")
 SEEDS = range(FIRST, FIRST + int(os.environ.get("HOSTD_STORY_SEEDS", "2")))
 LENGTH = 8
@@ -29,6 +29,12 @@ GUARDS = {
     "append_at_once": {"fs/saving/merging.py": "self._collide(own, seen, newest, at)"},
     "cancel_and_resubmit": {
         "runtime/volumes/writers/host_commits.py": "return partial(self._after_stop, volume, allocation)"
+    },
+    "call_warm_functions": {"agent/functions/volume_gate.py": "self._link.keep_inputs_back()"},
+    "map_over_files": {"agent/functions/volume_gate.py": "await volume.settle()"},
+    "ask_a_server": {"runtime/attachments.py": "begin(volume.attend)"},
+    "append_under_a_lock": {
+        "runtime/volumes/locks/mount_locks.py": "await self.volume.catch_up_for_lock(version)"
     },
     # The refusal covers only the moment until the deletion, which the story may be too slow for.
     "purge": {
@@ -56,7 +62,7 @@ def test_the_story_finds_a_missing_guard(tmp_path, monkeypatch, step):
         assert statement in source
         (tmp_path / "hostd" / path).write_text(source.replace(statement, "pass"))
     with (
-        SmallLab(2, install=partial(installed, source=tmp_path)) as lab,
+        SmallLab(2, has_base_image=True, install=partial(installed, source=tmp_path)) as lab,
         ImpatientStory(lab, 0) as story,
     ):
         assert story.tell([step])
@@ -64,7 +70,7 @@ def test_the_story_finds_a_missing_guard(tmp_path, monkeypatch, step):
 
 @pytest.fixture(scope="module")
 def lab():
-    with SmallLab(2) as lab:
+    with SmallLab(2, has_base_image=True) as lab:
         yield lab
 
 

@@ -12,6 +12,8 @@ import subprocess
 from contextlib import ExitStack
 from dataclasses import dataclass
 
+import hostd
+from tests.cluster.jobs import only_open
 from tests.cluster.lab import wait_for
 
 FILES = ("model", "ledger", "runs/best", "runs/log")
@@ -27,6 +29,10 @@ STEPS = {
     "cancel_and_resubmit": 2,
     "cancel_for_a_checkpoint": 1,
     "append_at_once": 1,
+    "call_warm_functions": 2,
+    "map_over_files": 1,
+    "ask_a_server": 1,
+    "append_under_a_lock": 1,
     "purge": 1,
 }
 
@@ -41,7 +47,7 @@ class Difference:
 
 
 class ImpatientStory:
-    """Needs a ``SmallLab`` of two hosts, whose first one leads."""
+    """Needs a ``SmallLab`` of two hosts with the base image, whose first one leads."""
 
     def __init__(self, lab, seed):
         self.lab, self.dice, self.name = lab, random.Random(seed), f"impatient-{seed}"
@@ -51,6 +57,7 @@ class ImpatientStory:
         self.sights = {}
         """What each job must print, in any order of its tasks."""
         self.stack = ExitStack()
+        self.functions = []
 
     def __enter__(self):
         self.plain.mkdir()
@@ -153,6 +160,44 @@ class ImpatientStory:
         kept = any(word in each.read_text().split() for each in got.glob("*/ledger"))
         self.compare(f"the copy of {second}", True, kept)
 
+    def call_warm_functions(self):
+        """One function changes files, and the other looks at them at once."""
+        writer, reader = self.warm_functions()
+        for _ in range(2):
+            self.call(writer, write(self.dice.choice(FILES), next(self.words)))
+            self.call(reader, LOOK)
+
+    def map_over_files(self):
+        writer, reader = self.warm_functions()
+        scripts = [write(path, next(self.words)) for path in FILES]
+        for script in scripts:
+            self.in_plain(script)
+        list(writer.map(scripts))
+        self.call(reader, LOOK)
+
+    def ask_a_server(self):
+        """A program that is running, with a file open, gets a client's file without a command."""
+        self.warm_functions()
+        path, word = self.dice.choice(FILES), next(self.words)
+        self.put("ledger")
+        waits = f"for _ in $(seq 300); do grep -qs {word} {path} && break; sleep 0.1; done"
+        script = f"cd /v; exec 3<ledger; echo serving; {waits}; {LOOK}"
+        with hostd.Sandbox.create("sh", "-c", script, **self.mounted()) as server:
+            next(server.stdout)
+            self.put(path, word)
+            self.compare(
+                "the server's sight", self.in_plain(LOOK), sights_in("".join(server.stdout))
+            )
+
+    def append_under_a_lock(self):
+        """Both jobs have begun before either appends, and neither line is lost."""
+        self.compare_sights(list(self.sights))
+        scripts = [f"flock lock sh -c 'echo {next(self.words)} >>ledger'" for _ in range(2)]
+        for job, let_go in [self.submit_stubborn(each) for each in scripts]:
+            let_go()
+            self.wait_for_end(job)
+            self.compare(f"the state of {job}", "succeeded", self.record(job)["state"])
+
     def purge(self):
         """On the plain machine, the owner deletes the job's log."""
         secret = f"secret-{next(self.words)}"
@@ -202,8 +247,37 @@ class ImpatientStory:
         wait_for("its start", began.exists)
         return job, go.touch
 
-    def put(self, path):
-        self.in_plain(write(path, next(self.words)))
+    def mounted(self):
+        client = self.lab.host(1).client()
+        volume = hostd.Volume.from_name(self.name, client=client)
+        return {"volumes": {"/v": volume}, "cpu": 0.1, "client": client}
+
+    def warm_functions(self):
+        """Return a function on each host. Jobs count as done here once hostd says so."""
+        self.compare_sights(list(self.sights))
+        if not self.functions:
+            app, options = hostd.App(self.name), self.mounted()
+            client = options.pop("client")
+
+            def shell(script):
+                import subprocess
+
+                return subprocess.check_output(["sh", "-c", script], cwd="/v", text=True)
+
+            options |= {"serialized": True, "max_containers": 1, "scaledown_window": 1_200}
+            self.functions = [app.function(name=e, **options)(shell) for e in ("one", "other")]
+            app.deploy(client=client)
+            self.stack.callback(self.lab.try_ctl, "-y", "app", "stop", self.name)
+            for function, host in zip(self.functions, self.lab.hosts, strict=True):
+                with only_open(self.lab, host):
+                    function.remote("true")
+        return self.dice.sample(self.functions, 2)
+
+    def call(self, function, script):
+        self.compare("a call's sight", self.in_plain(script), sights_in(function.remote(script)))
+
+    def put(self, path, word=""):
+        self.in_plain(write(path, word or next(self.words)))
         shutil.copyfile(self.plain / path, self.lab.work / "upload")
         self.lab.ctl("volume", "put", "--force", self.name, "upload", path)
 

@@ -193,7 +193,7 @@ class CommittingVolume:
             is_shifted=self._is_shifted,
             owner=self._owner,
             is_durable=is_workspace or not self.mount.read_only,
-            joins_links=not is_workspace,
+            joins_links=True,
         )
         return await self._overlay(root, image, Committed(root.upper, version))
 
