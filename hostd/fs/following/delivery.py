@@ -1,9 +1,10 @@
 """Applies others' changes to a mounted overlay while its container goes on writing.
 
-A file that the container has changed, or has open for writing, is left alone. Its next commit then
-finds the conflict. A program may still write just after that check, so no file is deleted outright:
-it is swapped into the staging directory, checked again, and swapped back if it has changed. One
-that changes even there is given back under another name.
+A file that the container has changed, or has open for writing, is left alone, apart from a log that
+others have only extended. Its next commit then finds the conflict. A program may still write just
+after that check, so no file is deleted outright: it is swapped into the staging directory, checked
+again, and swapped back if it has changed. One that changes even there is given back under another
+name.
 
 A file that programs lock keeps its inode and is rewritten in place, but never under a lock.
 
@@ -37,6 +38,7 @@ from hostd.fs.saving.file_reader import REPLACED, status_of
 from hostd.fs.saving.merging import content_key
 from hostd.fs.saving.overlay import NO_ORIGIN, LowerLayers
 from hostd.fs.saving.restoring import content_of
+from hostd.fs.saving.small_files import JOURNALS
 from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import APPENDED_BYTES_MAX, pieces_of
 from hostd.ids import Digest
@@ -113,7 +115,7 @@ class Delivery:
                         elif step.path in locked.in_place and _stays(step, file, locked):
                             is_taken = self._rewrite(step, file, lower, stamp, locked)
                         elif step.old is not None and file.is_open_for_writing():
-                            outcome.obstacles[step.path] = "it is open for writing"
+                            is_taken = self._take_while_open(step, file, outcome)
                         elif _is_unchanged(file, step, lower, stamp):
                             is_taken = self._take(step, file, b"%d-%d" % (number, index))
             except (Error, OSError) as error:
@@ -234,7 +236,29 @@ class Delivery:
             _set_attributes(path, old, new)
         return True
 
-    def _appended(self, old: Node, new: Node, path: str, file: LocalFile) -> bool:
+    def _take_while_open(self, step: Step, file: LocalFile, outcome: Outcome) -> bool:
+        if not (is_taken := self._extended_open_log(step, file)):
+            outcome.obstacles[step.path] = "it is open for writing"
+        return is_taken
+
+    def _extended_open_log(self, step: Step, file: LocalFile) -> bool:
+        """Append others' lines to a file that a logger holds open, as a shared disk would."""
+        old, new = step.old, step.new
+        if old is None or new is None or step.path.endswith(JOURNALS):
+            return False
+        if not (old.size and _may_have_grown(old, new)):
+            return False
+        with file.pinned(old) as path:
+            if path is None or os.stat(path).st_nlink > 1:
+                return False
+            if not self._appended(old, new, path, file, is_open=True):
+                return False
+            _set_attributes(path, old, self._as_shown(new))
+        return True
+
+    def _appended(
+        self, old: Node, new: Node, path: str, file: LocalFile, *, is_open: bool = False
+    ) -> bool:
         pairs = zip(pieces_of(old), pieces_of(new), strict=False)
         start = sum(one.size for one, _ in itertools.takewhile(lambda p: p[0] == p[1], pairs))
         if new.size - start > APPENDED_BYTES_MAX:
@@ -245,11 +269,11 @@ class Delivery:
             local.seek(start)
             if local.read(len(data)) != data[: old.size - start]:
                 return False
-        if not file.is_untouched(old):
+        if not (file.has_size_and_time(old) if is_open else file.is_untouched(old)):
             return False
         # This copies a lazy file up, which may take long and changes its modification time.
         os.close(os.open(path, os.O_WRONLY | os.O_CLOEXEC))
-        if file.is_open_for_writing() or os.stat(path).st_size != old.size:
+        if (file.is_open_for_writing() and not is_open) or os.stat(path).st_size != old.size:
             return False
         with open(path, "ab") as end:
             end.write(data[old.size - start :])

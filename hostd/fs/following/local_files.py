@@ -53,7 +53,11 @@ class LocalFile:
 
     def is_untouched(self, node: Node) -> bool:
         """Return whether the name has a node's type, size and time, and nobody may write to it."""
-        if self.is_open_for_writing() or (status := status_of(self.parent, self.name)) is None:
+        return not self.is_open_for_writing() and self.has_size_and_time(node)
+
+    def has_size_and_time(self, node: Node) -> bool:
+        """Return whether the name has a node's type, size and time."""
+        if (status := status_of(self.parent, self.name)) is None:
             return False
         if stat.S_IFMT(status.st_mode) != stat.S_IFMT(node.mode):
             return False

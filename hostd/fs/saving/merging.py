@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import stat
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -163,6 +163,8 @@ class Merge:
     it, because their answers were lost. Such a change is no other writer's."""
     is_cache: bool = False
     """The whole volume is mounted as a cache."""
+    is_same_index: Callable[[Node | None, Node | None], bool] = lambda *_: False
+    """Returns whether two copies of git's index stage the same content."""
     collisions: list[Collision] = field(default_factory=list)
     spared: list[bytes] = field(default_factory=list)
     """The paths of others' new files that have stayed in a deleted directory."""
@@ -240,8 +242,11 @@ class Merge:
         return None
 
     def _file(self, own: Node, seen: Node | None, newest: Node | None, at: _Place) -> Node | None:
+        is_index = at.path.endswith(b"/index") and b".git/" in at.path
         if self._is_known(newest, seen, at.path):
             return own
+        if is_index and any(self.is_same_index(each, seen) for each in (own, newest)):
+            return None if self.is_same_index(own, seen) else own
         if content_key(own) == content_key(seen) and not _is_rewritten(own, seen, newest, at):
             return None
         is_link = stat.S_ISLNK(own.mode) and (newest is None or stat.S_ISLNK(newest.mode))

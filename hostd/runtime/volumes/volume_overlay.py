@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from hostd.fs import ImageStore, Node, RootFS, Tree
 from hostd.fs.following.steps import Step, update_of
 from hostd.fs.mounts.hard_links import without_joined_links
 from hostd.fs.ownership import restore_owners
 from hostd.fs.saving.file_reader import has_content
+from hostd.fs.saving.git_index import have_same_entries
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import Collision, Merge, changes_in, files_in, own_changes, write_key
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, stubs_of
@@ -36,12 +38,13 @@ class Reading:
     own: Node | None
     """The changes to ``seen``. None: files were only opened, or came from other writers."""
     offered: frozenset[bytes] = frozenset()
-    """See ``Merge``."""
+    is_same_index: Callable[[Node | None, Node | None], bool] = lambda *_: False
+    """``Merge`` explains these two fields."""
 
     def merge(self, *, is_cache: bool = False) -> Merge:
         """Return the edit that commits the changes, of which there must be some."""
         assert self.own is not None
-        return Merge(self.own, self.seen.root, self.offered, is_cache)
+        return Merge(self.own, self.seen.root, self.offered, is_cache, self.is_same_index)
 
 
 class VolumeOverlay:
@@ -110,7 +113,8 @@ class VolumeOverlay:
         if (own := own_changes(seen.root, layer)) is None or is_dry:
             return Reading(update, seen, own)
         keys = (write_key(*each) for each in changes_in(own))
-        return Reading(update, seen, own, self.committed.offer(keys))
+        is_same_index = partial(have_same_entries, self._images.cas)
+        return Reading(update, seen, own, self.committed.offer(keys), is_same_index)
 
     def _has_undecided_content(self) -> bool:
         nodes = filter(None, map(Tree(self.committed.told).lookup, self.committed.undecided))

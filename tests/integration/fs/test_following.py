@@ -213,6 +213,18 @@ async def test_a_file_that_is_open_for_writing_waits_and_holds_up_no_other(host,
         assert (one.path / "big").read_bytes() == b"theirs"
 
 
+async def test_a_log_that_is_open_for_appending_gets_the_lines_of_others(host, source):
+    async with two_mounts(host, source) as (_, one, other):
+        with (one.path / "log").open("ab", buffering=0) as log:
+            for _ in range(3):
+                log.write(b"mine\n")
+                one.commit()
+                await other.follow()
+                other.write("log", b"theirs\n", "ab")
+                assert (await one.follow()).obstacles == {}
+        assert (one.path / "log").read_bytes() == b"mine\ntheirs\n" * 3
+
+
 async def test_opening_a_delivered_file_for_writing_does_not_bring_it_back(host, source):
     async with two_mounts(host, source) as (volume, one, other):
         other.write("study.db", os.urandom(50_000))
