@@ -46,6 +46,8 @@ STARTS = (
     "submit_and_wait",
     "job_with_volume",
     "array_with_volume",
+    "tasks_with_checkpoints",
+    "cold_data_set",
     "cached_build",
 )
 IN_TURNS = {

@@ -10,6 +10,7 @@ and for a job that prints 20,000 lines, without and with a secret that is search
 from __future__ import annotations
 
 import argparse
+import functools
 import sys
 import tempfile
 import time
@@ -25,6 +26,17 @@ SHORT_JOB = ("submit", "--wait", "--no-files", "true")
 VOLUME_JOB = ("submit", "--wait", "--no-files", "--volume", "starts:/v")
 ARRAY = (*VOLUME_JOB, "--array", "1-20", "sh", "-c", "echo $(date +%N) >/v/$HOSTD_ARRAY_INDEX")
 """Each task writes a file, so the next ones start while it is being committed."""
+CHECKPOINT = "own=/v/model-$HOSTD_ARRAY_INDEX; head -c 2M /dev/urandom >$own.tmp; mv $own.tmp $own"
+CHECKPOINTS = (
+    *VOLUME_JOB,
+    "--cpu",
+    "0.05",
+    "--array",
+    "1-32",
+    f"for _ in 1 2 3; do {CHECKPOINT}; done",
+)
+DATA_SET = ("submit", "--wait", "--no-files", "--volume", "data-set:/v")
+DATA_SET_FILES = 10_000
 LINES = "seq -f 'step %g of the run at https://tracker.example/runs: loss 0.25, lr 3e-4' 20000"
 LOGGING_JOB = ("-q", "submit", "--wait", "--no-files")
 SECRET = (
@@ -96,6 +108,17 @@ def main() -> None:
         def log_cpu_s(*options: str) -> float:
             return cpu_s(pid, lambda: command_s(*LOGGING_JOB, *options, LINES), 1)
 
+        @functools.cache
+        def write_data_set() -> None:
+            process.hostctl("volume", "create", "data-set", check=True)
+            pieces = f"head -c {DATA_SET_FILES * 4}K /dev/urandom | split -a 4 -b 4K - /v/"
+            command_s(*DATA_SET, pieces)
+
+        def first_epoch_s() -> float:
+            """Each job has a new overlay, in which no file has been opened yet."""
+            write_data_set()
+            return command_s(*DATA_SET, "cat /v/* >/dev/null")
+
         measures: dict[str, Callable[[], float]] = {
             "sandbox_start": lambda: sandbox_start_s(image),
             "sandbox_exec": lambda: timed(lambda: sandbox.exec("true").wait()),
@@ -107,6 +130,8 @@ def main() -> None:
             "submit_and_wait": lambda: command_s(*SHORT_JOB),
             "job_with_volume": lambda: command_s(*VOLUME_JOB, "true"),
             "array_with_volume": lambda: command_s(*ARRAY),
+            "tasks_with_checkpoints": lambda: command_s(*CHECKPOINTS),
+            "cold_data_set": first_epoch_s,
             "cached_build": lambda: command_s("build", str(project)),
         }
         if options.in_turns:
