@@ -193,7 +193,7 @@ class ImpatientStory:
         """Both jobs have begun before either appends, and neither line is lost."""
         self.compare_sights(list(self.sights))
         scripts = [f"flock lock sh -c 'echo {next(self.words)} >>ledger'" for _ in range(2)]
-        for job, let_go in [self.submit_stubborn(each) for each in scripts]:
+        for job, let_go in [self.submit_stubborn(e, "--image", "debian_slim") for e in scripts]:
             let_go()
             self.wait_for_end(job)
             self.compare(f"the state of {job}", "succeeded", self.record(job)["state"])
@@ -235,14 +235,14 @@ class ImpatientStory:
         self.sights[job] = expected
         return job
 
-    def submit_stubborn(self, script):
+    def submit_stubborn(self, script, *options):
         """Start a job that ignores its signal. Return it, and a function that lets it write."""
         mark = next(self.words)
         began, go = (self.lab.shared / f"{self.name}-{mark}-{each}" for each in ("began", "go"))
         first = (
             f"trap : TERM; touch /s/{began.name}; until [ -e /s/{go.name} ]; do sleep 0.1; done; "
         )
-        job = self.submit(script, "--grace", "5m", first=first)
+        job = self.submit(script, "--grace", "5m", *options, first=first)
         self.stack.callback(go.touch)
         wait_for("its start", began.exists)
         return job, go.touch

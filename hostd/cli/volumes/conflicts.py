@@ -38,7 +38,7 @@ COLUMNS: ColumnsOf[VolumeConflict] = (
 
 
 def _kept_until(expires_at_us: int | None) -> str:
-    return "discarded" if expires_at_us is None else moment(expires_at_us).partition(".")[0]
+    return "you discard it" if expires_at_us is None else moment(expires_at_us).partition(".")[0]
 
 
 def _author(author: VolumeAuthor) -> str:

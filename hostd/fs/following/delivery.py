@@ -38,7 +38,7 @@ from hostd.fs.saving.file_reader import REPLACED, status_of
 from hostd.fs.saving.merging import content_key
 from hostd.fs.saving.overlay import NO_ORIGIN, LowerLayers
 from hostd.fs.saving.restoring import content_of
-from hostd.fs.saving.small_files import JOURNALS
+from hostd.fs.saving.small_files import JOURNALS, SQLITE_HEADER
 from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import APPENDED_BYTES_MAX, pieces_of
 from hostd.ids import Digest
@@ -198,6 +198,10 @@ class Delivery:
         self._cas.check_data_disk(max(new.size - (old.size if old else 0), 0))
         self._rewriting.write_bytes(msgspec.msgpack.encode(step))
         self.finish_rewrite()
+        if (new.size or not is_empty) and content_key(old) != content_key(new):
+            with file.pinned(new) as path, open(path or os.devnull, "rb") as content:
+                if content.read(len(SQLITE_HEADER)) != SQLITE_HEADER:
+                    locked.renewed.add(step.path)
         return True
 
     def _take(self, step: Step, file: LocalFile, name: bytes) -> bool:

@@ -24,6 +24,8 @@ class LockedFiles:
     """A program waits for an exclusive lock on each of these."""
     spared: set[bytes] = field(default_factory=set)
     """The delivery adds the held paths that it would have changed."""
+    renewed: set[bytes] = field(default_factory=set)
+    """The delivery adds the paths whose content it has changed in place, apart from SQLite's."""
 
 
 def new_pieces(old: Node | None, new: Node) -> Iterator[tuple[int, Piece]]:

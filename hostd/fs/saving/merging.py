@@ -23,7 +23,7 @@ from hostd.fs.saving.small_files import JOURNALS
 from hostd.fs.tree import Node, Tree, facts_of, whiteout
 from hostd.model.conflicts import ConflictKind
 
-CACHE_NAMES: Final = (b"__pycache__", b".cache")
+CACHE_NAMES: Final = (b"__pycache__", b".cache", b"joblib")
 CACHE_TAG: Final = b"CACHEDIR.TAG"
 _TEMPORARY_ENDINGS: Final = (b"lock", b"lck", b"pid", b"incomplete", b"part", b"partial", b"tmp")
 _SHARED_MEMORY: Final = b"-shm"

@@ -175,6 +175,31 @@ def test_a_reader_gets_what_was_written_and_its_file_stays_under_its_lock(volume
     volume.finish(writer, reader)
 
 
+READS_BEFORE_ITS_LOCK = """
+def add(word):
+    with open(os.open("/v/db", os.O_RDWR | os.O_CREAT), "r+") as file:
+        words = file.read()
+        fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        file.seek(0)
+        file.write(f"{words}{word} ")
+for tries in range(1, 50):
+    try:
+        add(os.environ["WORD"])
+        break
+    except BlockingIOError:
+        time.sleep(0.1)
+"""
+"""DuckDB and HDF5 open a file in this way."""
+
+
+def test_a_program_that_reads_before_its_lock_writes_over_nobody(volume):
+    jobs = volume.job(), volume.job()
+    for number in range(4):
+        volume.sh(jobs[number % 2], f"WORD={number} {python(READS_BEFORE_ITS_LOCK)}")
+    volume.finish(*jobs)
+    assert volume.read("db") == b"0 1 2 3 "
+
+
 def test_a_workspace_and_a_job_share_a_counter_and_an_open_database(lab, volume):
     count = "flock /v/lock sh -c 'echo $(($(cat /v/n 2>/dev/null) + {})) >/v/n'"
     insert = "db.execute('insert into t select count(*) from t'); db.commit()"

@@ -69,6 +69,8 @@ class _File:
     version: int = 0
     """The container has all that was written under the lock up to this version."""
     needed_version: int = 0
+    renewed_at_s: float = 0.0
+    """A delivery has last changed its content in place at this time."""
     has_wal: bool | None = None
     refusal: tuple[float, LockAnswer] | None = None
     """The last answer that gave no row, with its time."""
@@ -173,9 +175,24 @@ class MountLocks:
                     self._trap.answer(call, _on_outdated(call))
                 elif time.monotonic() < self._behind.get(path, 0.0):
                     return LockAnswer(state="later")
+                elif not call.may_block and file.renewed_at_s >= call.began_s:
+                    self._refuse_early_reader(call, path)
                 else:
                     self._let_in(call, path, file)
         return None
+
+    def _refuse_early_reader(self, call: Call, path: bytes) -> None:
+        """Fail a call whose file has changed during it, as if the last writer still had its lock.
+
+        A program that does not wait for a lock takes success to mean that nobody has written since
+        it opened the file. DuckDB and HDF5 read its header first, and would write over the new
+        content. SQLite reads it again under the lock.
+        """
+        self.volume.tell(
+            f"a program was refused the lock on {path_text(path[1:])}, because another container"
+            " had changed that file; it has the new content now, so open it again"
+        )
+        self._trap.answer(call, errno.EAGAIN)
 
     async def _needs_row_to_read(self, path: bytes, file: _File) -> bool:
         """The programs that use a write-ahead log must share memory, also those that only read."""
@@ -348,6 +365,8 @@ class MountLocks:
             try:
                 yield found
             finally:
+                for path in found.renewed & self._files.keys():
+                    self._files[path].renewed_at_s = time.monotonic()
                 self._left.update(_with_databases(found.spared))
                 self._behind = dict.fromkeys(_with_databases(found.spared), until_s) | self._behind
 
