@@ -888,6 +888,8 @@ class Allocator:
                     )
                 elif self.reclaimer is not None:
                     self.reclaimer.reclaim(each)
+            if self._plan.may_be_outdated:
+                self._changed()
         finally:
             self._is_passing, self._places = False, None
 

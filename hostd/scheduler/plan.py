@@ -93,6 +93,15 @@ class Plan:
         get, shape = self.reasons.get, request.shape
         return get(request.id) or get((request.owner, shape)) or get(shape)
 
+    @property
+    def may_be_outdated(self) -> bool:
+        """Whether a request is kept out by a reservation that did not know of this pass's starts.
+
+        Those containers move the reservation's place or time, so that the request may fit after all.
+        """
+        kept_out = (each.cause is Cause.RESERVED for each in self.reasons.values())
+        return bool(self.starts and self.reservations) and any(kept_out)
+
     def heirs(self) -> dict[str, int]:
         """For how many copies of each request jobs are preempted."""
         copies = {

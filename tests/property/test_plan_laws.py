@@ -100,6 +100,8 @@ class PlanLaws(RuleBasedStateMachine):
     )
     def work_arrives(self, fields, copies, tier, work_class):
         name = next(self.names)
+        if fields["kind"] == "sandbox":
+            copies = 1  # Each sandbox has a request of its own.
         if fields["kind"] == "job" and tier is Tier.FIRST:
             fields = {**fields, "is_preemptible": True, "work_class": work_class}
         if submit_if_possible(self.lab, name, **fields, copies=copies, tier=tier):
@@ -198,6 +200,18 @@ class PlanLaws(RuleBasedStateMachine):
 
 PlanLaws.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
 test_plan_keeps_its_laws = PlanLaws.TestCase
+
+
+def test_a_start_that_moves_a_reservation_brings_another_pass():
+    laws = PlanLaws()
+    laws.begin(
+        [host("h0", A100, A100, cpu=2, memory_mib=1_000, slots=2), host("h1", A100, A100, slots=3)]
+    )
+    sweep = {"cpu": 0.1, "memory_mib": 8_000, "owner": "bo", "time_limit_s": 60}
+    gangs = {"gpu": ("H100:2", "ANY:1"), "count": 2, "time_limit_s": 86_400}
+    for fields in (sweep, gangs):
+        laws.work_arrives({"kind": "job", **fields}, 3, Tier.FIRST, "normal")
+    laws.the_same_state_gives_the_same_plan_and_no_wake_up_is_missed()
 
 
 @settings(max_examples=150, deadline=None)
