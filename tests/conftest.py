@@ -27,6 +27,8 @@ from pathlib import Path
 
 import pytest
 from hypothesis import settings
+from hypothesis.internal.conjecture import providers
+from hypothesis.internal.constants_ast import Constants
 
 from hostd.fs.reclaim.local_store import WORKING_SHARE
 from hostd.linux import kernel, libc
@@ -59,6 +61,10 @@ if int(os.environ.get("HF_HUB_ETAG_TIMEOUT", "0")) > 86_400:
 settings.register_profile("same", derandomize=True, deadline=None, print_blob=True)
 settings.register_profile("new", derandomize=False, deadline=None, print_blob=True)
 settings.load_profile("new" if os.environ.get("HOSTD_TEST_FUZZ") == "1" else "same")
+if settings.default.derandomize:
+    # Hypothesis also draws literals from all modules that are loaded, which depend on the tests
+    # that a worker has run before. It has no setting for this.
+    providers.HypothesisProvider._local_constants = Constants()
 
 # Not less: what must end within a grace period has to, on two cores that all workers share.
 DaemonProcess.time_scale = 0.4
