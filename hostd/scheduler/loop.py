@@ -888,8 +888,8 @@ class Allocator:
                     )
                 elif self.reclaimer is not None:
                     self.reclaimer.reclaim(each)
-            if self._plan.may_be_outdated:
-                self._changed()
+            if self._plan.starts and self._plan.has_kept_out:
+                self._changed()  # The reservations knew nothing of these starts, which move them.
         finally:
             self._is_passing, self._places = False, None
 

@@ -87,20 +87,13 @@ class Plan:
     """The requests of models that have callers and no room. If the callers hold that room and none
     of them makes way, a sentence says so."""
     cloud: CloudPlan = field(default_factory=CloudPlan)
+    has_kept_out: bool = False
+    """A reservation may be all that keeps some request from starting."""
 
     def reason(self, request: AllocationRequest) -> Reason | None:
         """Why a request waits; None: the pass did not know of it."""
         get, shape = self.reasons.get, request.shape
         return get(request.id) or get((request.owner, shape)) or get(shape)
-
-    @property
-    def may_be_outdated(self) -> bool:
-        """Whether a request is kept out by a reservation that did not know of this pass's starts.
-
-        Those containers move the reservation's place or time, so that the request may fit after all.
-        """
-        kept_out = (each.cause is Cause.RESERVED for each in self.reasons.values())
-        return bool(self.starts and self.reservations) and any(kept_out)
 
     def heirs(self) -> dict[str, int]:
         """For how many copies of each request jobs are preempted."""
@@ -408,6 +401,8 @@ class _Pass:
         candidates = self._candidates(request, self._free, bound) if bound else unreserved
         reason = reason_without_room(request, candidates, unreserved, self._ledger, bound)
         self.plan.reasons[shape] = reason
+        if reason.cause is Cause.RESERVED or (bound and request.count > 1):
+            self.plan.has_kept_out = True
         reservations = self.plan.reservations
         kinds = frozenset(wish.partition(":")[0] for wish in shape.gpu)
         if kinds in reservations or request.tier is Tier.FURTHER or shape.work_class == "scavenger":
