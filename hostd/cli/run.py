@@ -16,6 +16,7 @@ from hostd.cli.progress import Progress, progress
 from hostd.cli.settings import Settings, in_environment, is_terminal, modal_option
 from hostd.cli.units import duration
 from hostd.cli.user_code import UserCodeError, is_remote, text_of
+from hostd.cli.work.spawned_calls import Call, calls_of, failure_of, wait_for_spawned
 from hostd.errors import ConflictError, ConnectionError, Error, InvalidError
 from hostd.sdk.context import is_modal
 from hostd.shared.terminal_text import release_terminal
@@ -66,8 +67,8 @@ def command(
 ) -> None:
     """Run a function or entrypoint now and stream its output.
 
-    With --detach, a function keeps running after this command exits, and an entrypoint's app keeps
-    running until its spawned calls have finished. Use hostctl attach ID to follow a call later.
+    The command waits for the calls that your program has spawned. With --detach, a function and
+    such calls keep running after this command exits. Use hostctl attach ID to follow a call later.
 
     NAME is a local entrypoint, which runs here, or a function, which runs in a container and whose
     value is printed. Without NAME, it runs the only entrypoint, or the only function, or main.
@@ -174,14 +175,20 @@ def _run(
         _offer_debugger(settings, target, shown)
     try:
         with shown.shown(), target.app.run(name=name, client=client, observer=shown, detach=detach):
+            calls = None
             try:
-                return _call(settings, target, args, kwargs, detach=detach, prints=prints)
+                result = _call(settings, target, args, kwargs, detach=detach, prints=prints)
+                if not detach and shown.app_id is not None:
+                    calls = calls_of(client, shown.app_id, settings.timeout_s, SUMMARY_CALLS)
+                    if failed := wait_for_spawned(client, calls, shown.say, settings.timeout_s):
+                        raise failure_of(failed, REMOTE_RAISED)
+                return result
             except KeyboardInterrupt:
                 shown.say("cancelling; Ctrl-C again leaves at once")
                 raise
             finally:
-                _say_last_call(settings, shown)
-    except Error:
+                _say_last_call(settings, shown, calls)
+    except (Error, UserCodeError):
         raise
     except Exception as error:
         status = REMOTE_RAISED if is_remote(error) else 1
@@ -256,20 +263,19 @@ def _print_value(settings: Settings, value: object) -> None:
         print(value, flush=True)
 
 
-def _say_last_call(settings: Settings, shown: Progress) -> None:
+def _say_last_call(settings: Settings, shown: Progress, calls: list[Call] | None) -> None:
     """One line about the app's last call, and how to learn more."""
     if settings.quiet or shown.app_id is None:
         return
-    try:
-        reply = settings.client().request(
-            "GET",
-            f"/api/v1/calls?limit={SUMMARY_CALLS}",
-            timeout=min(SUMMARY_TIMEOUT_S, settings.timeout_s),
-        )
-    except Error:
-        return  # What ended the run says more.
-    for call in reply["items"]:
-        if call["app_id"] == shown.app_id and call.get("finished_at_us"):
+    if calls is None:
+        timeout_s = min(SUMMARY_TIMEOUT_S, settings.timeout_s)
+        try:
+            path = f"/api/v1/calls?app={shown.app_id}&limit={SUMMARY_CALLS}"
+            calls = settings.client().request("GET", path, timeout=timeout_s)["items"]
+        except Error:
+            return  # What ended the run says more.
+    for call in calls or ():
+        if call.get("finished_at_us"):
             took = duration(call["finished_at_us"] - call["created_at_us"])
             start = f" · {call['start']} start" if call.get("start") else ""
             shown.say(f"call {call['id']} · {took}{start} · hostctl explain {call['id']}")

@@ -13,6 +13,7 @@ from hostd.cli.group import Command
 from hostd.cli.jobs.submit_doubts import doubts
 from hostd.cli.jobs.submit_help import write_options
 from hostd.cli.jobs.submit_words import as_command
+from hostd.cli.jobs.unawaited import is_shell_script, refuse_unawaited_workers
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import plain, size
 from hostd.cli.workspaces.submitting import default_workspace
@@ -181,6 +182,8 @@ def command(
     if wait and options["schedule"]:
         raise click.UsageError("--wait cannot be given with --schedule, which never ends")
     job.checks_program = True
+    if (script := meta[_SCRIPT]) and is_shell_script(script) and not options.get("slurm"):
+        refuse_unawaited_workers(script.path, script.text)
     _tell(settings, notes + job.notes)
     for doubt in (
         () if settings.quiet else doubts(job, meta[_SCRIPT], is_separated=meta[_IS_SEPARATED])

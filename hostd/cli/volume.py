@@ -110,7 +110,7 @@ def put(
     """Upload a file or directory; content that the hosts have is not sent.
 
     Times, modes, empty directories and links inside the directory are kept. A link to a file
-    outside it sends that file's content. A warning names whatever is left out.
+    outside it sends that file's content. The command fails if it must leave content out.
     """
     from hostd.cli.progress import progress
     from hostd.errors import AlreadyExistsError
@@ -228,6 +228,8 @@ def get(
             "the download lacks the files whose names this disk refuses",
             hint="hostctl volume get VOLUME PATH LOCAL gives such a file another name",
         )
+    if done.skipped:
+        raise InvalidError("the download lacks the names above", hint="all others are there")
 
 
 @command.command("rm")

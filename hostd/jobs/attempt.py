@@ -44,7 +44,7 @@ from hostd.fs.mounts.copy_ups import CopyUps
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import causes, ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
-from hostd.jobs.container_spec import container_spec, prepare_root
+from hostd.jobs.container_spec import container_spec, prepare_root, with_strict_line
 from hostd.jobs.durable_exit import DurableExits
 from hostd.jobs.earlier_attempts import (
     make_room_for_checkpoint,
@@ -580,6 +580,8 @@ class JobAttempt(Attempt, Workload):
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         """The container that runs the command."""
         parts, spec = self._parts, self._plain_spec(root.path, attached)
+        if "pipefail" in spec.args:
+            spec = await finish_in_thread(partial(with_strict_line, spec))
         if attached.account is not None:  # The files that are prepared below must be its own.
             spec = await finish_in_thread(partial(as_account, spec, attached.account))
         if self._job.program.slurm is not None:
@@ -762,11 +764,13 @@ class JobAttempt(Attempt, Workload):
             return due_s - now_s
         before = replace(kept)
         kept.stop, others = stop, container.others()
-        if not others:  # The init ends, unless it has yet to start the command.
+        if others:
+            kept.note_running(self._parts.clock.wall_us(), warning.before_s if warning else 0)
+        else:  # The init ends, unless it has yet to start the command.
             container.signal(signal.SIGCONT)
         if stop is None:
             if others and warning is not None and now_s >= due_s:
-                kept.is_warned = True
+                kept.is_warned, kept.warned_at_us = True, self._parts.clock.wall_us()
                 self._send(container, warning.name, is_for_script=warning.is_for_script)
         elif others and not kept.is_signalled and (stop.grace_s or stop.outcome != "lost"):
             kept.is_signalled = True

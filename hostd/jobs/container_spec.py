@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from hostd.agent.functions.function_spec import API_TARGET, OUTPUT_TARGET, allow_source
+from hostd.jobs.pipelines import with_pipefail
 from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
 from hostd.runner.import_timer import TIME_FILE
@@ -102,6 +103,13 @@ def container_spec(
         outlives=True,
         is_held=True,
     )
+
+
+def with_strict_line(spec: ContainerSpec) -> ContainerSpec:
+    """Return a container whose quoted line runs with pipefail, in a shell of its image. Blocks."""
+    with rootfs.opened(spec.rootfs) as root_fd:
+        has_bash = "bash" in rootfs.list_directory(root_fd, "/bin")
+    return replace(spec, args=with_pipefail(spec.args, has_bash=has_bash))
 
 
 def _with_sdk(env: Mapping[str, str]) -> dict[str, str]:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from hostd.errors import OutOfMemoryError
 from hostd.jobs.error_line import error_line, final_crash, last_message, tells_of_lost_peer
 from hostd.jobs.hidden_crashes import with_crash
+from hostd.jobs.progress.leaving import has_finished
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
@@ -115,7 +116,10 @@ def _name_exit(
     error = error_line(output) if status else ""
     text = f"ended with exit status {status}"
     warning = _warning_signal(job, kept)
-    if warning in _STOP_SIGNALS:
+    may_have_left = not status and warning and kept.warned_at_us
+    if warning in _STOP_SIGNALS or (
+        may_have_left and not has_finished(job.program.command, output, kept.warned_at_us)
+    ):
         text = f"{time_limit_reason(job)}: it {text} after the warning {warning}"
         return End("timed_out", text)
     if warning:

@@ -1,8 +1,8 @@
 """Words for an attempt that has succeeded although its output ends with a crash. Pure.
 
-A shell reports the status of its last command, so ``python train.py | tee log`` succeeds whatever
-the trainer does. As with the cause of a failure, the host quotes the error in the attempt's reason,
-and the warning is derived from that quotation when the job is shown.
+A script reports the status of its last command, so one that ends with ``echo done`` succeeds
+whatever its trainer does. As with the cause of a failure, the host quotes the error in the
+attempt's reason, and the warning is derived from that quotation when the job is shown.
 """
 
 from __future__ import annotations

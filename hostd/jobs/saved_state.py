@@ -51,6 +51,8 @@ class KeptAttempt(SavedContainer, kw_only=True):
     is_warned: bool = False
     was_warned: bool = False
     """It had its signal for an earlier deadline, so its init may still be held."""
+    warned_at_us: int = 0
+    """It is 0 again once the attempt has outlived the deadline of which it was warned."""
     stop: Stop | None = None
     is_signalled: bool = False
     """Of the stop."""
@@ -59,6 +61,11 @@ class KeptAttempt(SavedContainer, kw_only=True):
     """Its processes have ended so; its files may not be saved yet."""
     is_ended_by_shortage: bool = False
     """The reason of that end names the host's lack of disk or memory."""
+
+    def note_running(self, now_us: int, warned_before_s: float) -> None:
+        """Forget the time of a warning that the attempt has outlived."""
+        if now_us > self.warned_at_us + warned_before_s * 1e6:
+            self.warned_at_us = 0
 
     def move_deadline(self, time_s: float) -> bool:
         """Take the job's present time limit, and return whether that is a change."""

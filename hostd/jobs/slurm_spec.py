@@ -97,7 +97,7 @@ def supervised(
     Raises:
         ContainerStartError: this host lacks its directory, or knows its uid as somebody else.
     """
-    slurm, gang = job.program.slurm, attempt.gang
+    slurm, gang, command = job.program.slurm, attempt.gang, spec.args
     assert slurm is not None, job.id
     with rootfs.opened(spec.rootfs) as root_fd:
         if slurm.user is None:
@@ -115,6 +115,7 @@ def supervised(
         address = nodes[attempt.rank][1]
         record = {
             **_description(job, slurm, attempt, nodes),
+            "command": command,
             "nodes": nodes if gang else [(nodes[0][0], LOOPBACK)],
             "listen": address if address == LOOPBACK else "::" if ":" in address else "0.0.0.0",  # noqa: S104
         }
@@ -209,7 +210,6 @@ def _description(
     wishes = slurm.wishes
     return {
         "launch": wishes.launch,
-        "command": job.program.command,
         "directory": job.program.directory,
         "files": [wishes.stdin, wishes.stdout, wishes.stderr],
         "copies_output": slurm.user is None,

@@ -182,8 +182,8 @@ def warn_of_unfinished(stream: SteadyStream, timeout_s: float) -> None:
         others = f" and {len(unfinished) - 1} more" if len(unfinished) > 1 else ""
         sys.stderr.write(
             f"warning: the app stops, which cancels the spawned call {unfinished[0]['id']}{others}"
-            f" (inputs without a result: {inputs}); to let them finish, use hostctl run --detach"
-            " or app.run(detach=True), or wait for their results\n"
+            f" (inputs without a result: {inputs}); to let them finish, use app.run(detach=True),"
+            " or wait for their results\n"
         )
 
 

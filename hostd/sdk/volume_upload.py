@@ -123,7 +123,7 @@ class BatchUpload:
             self._files[path] = entry._replace(remote=path, status=None)
             self._unread_bytes += size_of(entry)
             self._size.add(entry.local, size_of(entry))
-        tree.check(hint="rename it")
+        tree.check(hint="nothing was sent; mend it or move it away")
 
     def __enter__(self) -> Self:
         return self

@@ -313,6 +313,7 @@ class FakeAPI:
                 web.post("/api/v1/builds", self._build),
                 web.post("/api/v1/apps", self._create_app),
                 web.post("/api/v1/apps/{id}/stop", self._stop_app),
+                web.get("/api/v1/calls", self._list_calls),
                 web.get("/api/v1/stream", self._open_stream),
                 web.get("/api/v1/broken", self._broken),
             ]
@@ -395,6 +396,9 @@ class FakeAPI:
         return web.json_response(
             {"id": app_id, "name": wanted["name"], "functions": infos}, status=201
         )
+
+    async def _list_calls(self, _request: web.Request) -> web.Response:
+        return web.json_response({"items": [], "next_cursor": None})
 
     async def _stop_app(self, request: web.Request) -> web.Response:
         app_id = request.match_info["id"]

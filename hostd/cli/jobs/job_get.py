@@ -36,7 +36,7 @@ COLUMNS: ColumnsOf[JobFile] = (
     metavar="DIR",
     help="The directory to download into (default: the current one).",
 )
-@click.option("--force", is_flag=True, help="Also replace local files that are newer.")
+@click.option("--force", is_flag=True, help="Also replace local files that are newer or edited.")
 @click.option("--list", "only_list", is_flag=True, help="Only list the files.")
 @click.option(
     "--wait", is_flag=True, help="Wait until the job has ended, so that you get its final files."
@@ -104,7 +104,7 @@ def print_downloaded(settings: Settings, done: Downloaded, to: str, *, if_empty:
     if done.skipped:
         raise ConflictError(
             f"{_files(len(done.skipped))} not written",
-            hint="--force replaces newer files; --to names another directory",
+            hint="--force replaces the local files; --to names another directory",
         )
 
 

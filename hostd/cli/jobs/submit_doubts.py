@@ -97,7 +97,10 @@ def _odd_variables(job: JobDraft) -> Iterator[str]:
 
 def _odd_shell_line(job: JobDraft) -> Iterator[str]:
     """Warn of a line for ``sh -c`` that lacks its quotes, or the script with which it begins."""
-    shell, flag, line, *more = (*job.command, "", "")[: max(len(job.command), 3)]
+    words = list(job.command)
+    if words[1:3] == ["-o", "pipefail"]:
+        del words[1:3]
+    shell, flag, line, *more = (*words, "", "")[: max(len(words), 3)]
     if shell not in ("sh", "bash") or flag != "-c":
         return
     if more and re.fullmatch(r"[\w./-]+", line):

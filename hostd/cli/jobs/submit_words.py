@@ -11,6 +11,7 @@ import re
 import shlex
 from collections.abc import Sequence
 
+from hostd.cli.jobs.unawaited import refuse_unawaited_workers
 from hostd.errors import InvalidError
 from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.submission.job_script import SUFFIXES, find_script, script_position
@@ -68,9 +69,12 @@ def _split(line: str, *, has_arguments: bool) -> list[str]:
         raise InvalidError(f"a quotation in {line!r:.80} has no end") from None
     _refuse_activation(words)
     if re.search(_SHELL_SYNTAX, line) or words[0] in _BUILTINS:
+        refuse_unawaited_workers("the line", line)
         # sh lacks "source", and only some images lack bash.
-        shell = "bash" if "source" in words else "sh"
-        return [shell, "-c", f'{line} "$@"', shell] if has_arguments else [shell, "-c", line]
+        shell = ["bash" if "source" in words else "sh"]
+        if "|" in line.replace("||", ""):  # The host prefers bash for it (jobs/pipelines.py).
+            shell = ["sh", "-o", "pipefail"]
+        return [*shell, "-c", f'{line} "$@"', shell[0]] if has_arguments else [*shell, "-c", line]
     if _is_line(words[0]):
         raise InvalidError(f"{words[0]!r:.80} is not a file in {os.getcwd()}")
     return words

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Callable, Mapping
+from functools import cache
 from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
 __all__ = ["Downloaded", "JobFile", "Listing", "download", "list_files", "listing"]
 
 LIST_TIMEOUT_S = 300.0
-_TAGS_OF_JOBS = -1
-"""The part of a directory's record of downloads, beside the pages of ``volume_download.py``."""
+_TAGS_OF_JOBS, _TIMES_OF_JOBS = -1, -2
+"""The parts of a directory's record of downloads, beside the pages of ``volume_download.py``."""
 
 
 class JobFile(NamedTuple):
@@ -129,7 +130,7 @@ def download(
 
     Args:
         path: a file or directory of the job, or the files of a listing.
-        force: also replace local files that are newer than the job's.
+        force: also replace local files that are newer than the job's, or than its submission.
 
     Raises:
         NotFoundError: there is no such job, or nothing at the path.
@@ -138,7 +139,22 @@ def download(
     files = listing(client, job_id, path, lease=True).files if isinstance(path, str) else path
     save = files.save if isinstance(files, _SavedFiles) else ""
     route = routes.read_job_files(job_id, save=save).path
-    return download_listed(client, route, files, to, force=force, observer=observer, warn=warn)
+
+    @cache
+    def submitted_ns() -> int:
+        job = API(client, LIST_TIMEOUT_S).call(routes.show_job(job_id), retry=True)
+        return job["submitted_at_us"] * 1000
+
+    return download_listed(
+        client,
+        route,
+        files,
+        to,
+        force=force,
+        observer=observer,
+        warn=warn,
+        edited_after_ns=submitted_ns,
+    )
 
 
 def download_listed(
@@ -150,14 +166,17 @@ def download_listed(
     force: bool,
     observer: Observer | None,
     warn: Callable[[str], object],
+    edited_after_ns: Callable[[], int] | None = None,
 ) -> Downloaded:
     """Do the same for the files of a job or a workspace, from the route that streams them."""
     with local_errors(os.fspath(to)):
         target = Target(os.fspath(to), replaces="all" if force else "older", warn=warn)
+        target.edited_after_ns = edited_after_ns
         tags = files.tags if isinstance(files, _SavedFiles) else {}
         wanted = {each.path: RemoteFile(*each[:6], tags.get(each.path, "")) for each in files}
         # Two jobs may have files of one name, size and time, as after unpacking an archive.
-        with saved_tags(os.fspath(to), _TAGS_OF_JOBS) as target.tags:
+        known_times = saved_tags(os.fspath(to), _TIMES_OF_JOBS)
+        with saved_tags(os.fspath(to), _TAGS_OF_JOBS) as target.tags, known_times as target.times:
             wanted = {path: each for path, each in wanted.items() if target.wants(each)}
             gone = fetch_files(client, route, wanted, target, observer or default_observer())
         target.skipped.update(dict.fromkeys(gone, "the job has deleted it meanwhile"))

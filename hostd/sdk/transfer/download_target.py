@@ -106,6 +106,10 @@ class Target:
         """By directory, the files that broken downloads have left there."""
         self.tags: dict[str, str] = {}
         """By path, the tag that each local file had when it was downloaded, where that is known."""
+        self.times: dict[str, str] = {}
+        """By path, the size and the time with which each file was downloaded."""
+        self.edited_after_ns: Callable[[], int] | None = None
+        """Unless all files are replaced, one that was changed here after this time is not."""
         self.written: list[str] = []
         self.unchanged: list[str] = []
         self.skipped: dict[str, str] = {}
@@ -166,17 +170,34 @@ class Target:
             if _is_same(each, local, there) and not is_replaced:
                 self.unchanged.append(each.path)
                 return False
-            if stat.S_ISDIR(there.st_mode):
-                why = "a local directory has its name"
-            elif self._replaces == "none":
-                why = EXISTS
-            elif self._replaces == "older" and there.st_mtime_ns > each.mtime_ns:
-                why = "the local file is newer"
+            why = self._why_kept(each, local, there)
         if why:
             self.skipped[each.path] = why
         elif each.type == "symlink":
             self._links.append(each)
         return not why and each.type == "file"
+
+    def _why_kept(self, each: RemoteFile, local: str, there: os.stat_result) -> str:
+        """Return why a different local file is not replaced, or nothing if it is."""
+        if stat.S_ISDIR(there.st_mode):
+            return "a local directory has its name"
+        if self._replaces != "older":
+            return EXISTS if self._replaces == "none" else ""
+        if there.st_mtime_ns > each.mtime_ns:
+            return "the local file is newer"
+        if self._is_edited(each, local, there):
+            return "the local file was changed after the job was submitted"
+        return ""
+
+    def _is_edited(self, each: RemoteFile, local: str, there: os.stat_result) -> bool:
+        if self.edited_after_ns is None or not stat.S_ISREG(there.st_mode):
+            return False
+        if known := self.times.get(each.path):
+            size_bytes, mtime_ns = map(int, known.split())
+            earlier = each._replace(type="file", size_bytes=size_bytes, mtime_ns=mtime_ns)
+            if _is_same(earlier, local, there):
+                return False
+        return there.st_mtime_ns > self.edited_after_ns()
 
     def kept_bytes(self, each: RemoteFile) -> int:
         """Return how much of a file is left from a download that broke off.
@@ -221,6 +242,7 @@ class Target:
         if each.path in self.skipped:
             return
         self.size_bytes += each.size_bytes
+        self.times[each.path] = f"{each.size_bytes} {each.mtime_ns}"
         if each.tag:
             self.tags[each.path] = each.tag
 

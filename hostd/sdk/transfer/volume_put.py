@@ -106,7 +106,7 @@ class VolumePut:
         upload.flush()
         if not files:
             return
-        sent = (each for each in step if each.local not in self._tree.failed)
+        sent = (each for each in step if each.kind == "dir" or each.local not in self._tree.failed)
         times_ns = [min(_status(each).st_mtime_ns, TIME_NS_MAX) for each in sent]
         tree = {"directory": directory or "/", "times_ns": times_ns}
         route = self._volume._path("upload?skip_equal=1" if skips_equal else "upload")

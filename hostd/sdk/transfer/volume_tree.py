@@ -70,8 +70,10 @@ class VolumeTree:
             raise InvalidError(f"{_shown(local)} could not be sent ({why}){more}", hint=hint)
 
     def _unreadable(self, found: Found, error: OSError) -> None:
-        why = _BROKEN_LINKS.get(error.errno or 0) if found.is_link else None
-        self.leave_out(found.local, why or str(error.strerror))
+        if found.is_link and (why := _BROKEN_LINKS.get(error.errno or 0)):
+            self.leave_out(found.local, why)
+        else:
+            self.fail(found.local, str(error.strerror))
 
     def _entry(self, found: Found) -> Entry | None:
         status = os.stat(local := found.local)
@@ -83,9 +85,10 @@ class VolumeTree:
         elif is_file:
             announce_found(found)
             return Entry(found.path, local, "file", mode, None, None, status)
+        elif found.is_link and _inner_target(found):  # Its files are sent under their own names.
+            self.leave_out(local, "it is a link to a directory")
         elif found.is_link:
-            where = "" if self.files_only else " outside this one"
-            self.leave_out(local, f"it is a link to a directory{where}")
+            self.fail(local, "it is a link to a directory outside this one")
         else:
             found.enter()
             return Entry(found.path, local, "dir", mode, None, None, status)

@@ -45,6 +45,49 @@ def test_run_streams_output_and_prints_the_result(daemon, hello):
     assert "a warning" in done.stderr
 
 
+SPAWNS = """
+import time
+import hostd
+
+app = hostd.App("spawns")
+
+@app.function(image=hostd.Image.debian_slim())
+def step(number: int) -> None:
+    time.sleep(0.5)
+    print("done with", 6 // number, flush=True)
+    if number == 1:
+        step.spawn(2)
+
+@app.function(image=hostd.Image.debian_slim())
+def endless():
+    while True:
+        yield time.sleep(0.1)
+
+@app.local_entrypoint()
+def main(number: int) -> None:
+    global left
+    next(left := endless.remote_gen())
+    step.spawn(number)
+"""
+
+
+def test_run_waits_for_what_it_has_spawned_and_fails_with_it(daemon, program):
+    path = str(program(SPAWNS, "spawns.py"))
+    done = daemon.hostctl("run", path, "--number", "1")
+    assert done.returncode == 0, done.stderr
+    assert re.findall(r"done with (\d)", done.stdout) == ["6", "3"]
+    done = daemon.hostctl("run", path, "--number", "0")
+    assert done.returncode == 10
+    assert re.search(r"the spawned call \S+ of step has failed", done.stderr), done.stderr
+
+
+def test_a_quoted_line_fails_with_the_first_stage_of_its_pipeline(daemon):
+    submit = ("submit", "--no-files", "--wait")
+    assert daemon.hostctl(*submit, "python3 -c 'exit(3)' | tee log").returncode == 3
+    done = daemon.hostctl(*submit, "yes | head -1 && echo goes on")
+    assert (done.returncode, "goes on" in done.stdout) == (0, True), done.stderr
+
+
 def test_run_takes_typed_arguments_of_the_entrypoint(daemon, hello):
     done = daemon.hostctl("run", str(hello), "--name", "lab", "--times", "1", "--loud")
     assert done.returncode == 0, done.stderr

@@ -97,7 +97,7 @@ def test_a_job_that_had_its_signal_gets_it_again_before_a_later_limit(jobs):
 
     job.update(time="+1s")
 
-    assert job.wait(55)["state"] == "succeeded"
+    assert "exit status 0 after the warning SIGUSR1" in job.wait(55)["reason"]
 
 
 def test_resume_arguments_are_shown_changed_and_removed(jobs):

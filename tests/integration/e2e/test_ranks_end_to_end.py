@@ -193,7 +193,7 @@ def launched(daemon, tmp_path):
 def test_a_warning_signal_reaches_the_workers_and_spares_their_launcher(daemon, launched):
     job = launched("torchrun", "--time=1h", "--signal=USR1@600", "--grace=5m", arguments=["exit"])
     assert daemon.hostctl("job", "update", job.id, "--time=601s").returncode == 0
-    assert job.ended()["state"] == "succeeded"
+    assert job.ended()["outcome"] == "timed_out"
     assert "ready 300\nworker got SIGUSR1\nworker has saved" in job.log()
 
 
@@ -210,14 +210,14 @@ def piped(daemon, tmp_path):
     return submit
 
 
-@pytest.mark.parametrize(("first_line", "state"), [("", "failed"), ("trap : USR1", "succeeded")])
-def test_a_warning_signal_spares_the_readers_of_a_pipe(daemon, piped, first_line, state):
+@pytest.mark.parametrize(("first_line", "outcome"), [("", "failed"), ("trap : USR1", "timed_out")])
+def test_a_warning_signal_spares_the_readers_of_a_pipe(daemon, piped, first_line, outcome):
     job = piped(first_line, "--time=1h", "--signal=USR1@600")
     assert daemon.hostctl("job", "update", job.id, "--time=601s").returncode == 0
     ended = job.ended()
     assert "worker got SIGUSR1\nworker has saved" in job.log()
-    assert ended["state"] == state
-    assert ("trap : USR1" in ended["reason"]) == (state == "failed")
+    assert ended["outcome"] == outcome
+    assert ("trap : USR1" in ended["reason"]) == (outcome == "failed")
 
 
 def test_a_cancel_spares_the_readers_of_a_pipe_but_not_the_script(piped):

@@ -107,8 +107,9 @@ def test_put_names_what_it_leaves_out(daemon, name, tmp_path):
     os.mkfifo(top / "pipe")
     for link, target in (("dangling", "absent"), ("folder", ".."), ("copy", "sub/file")):
         (top / link).symlink_to(target)
-    said = volume(daemon, "put", name, top, "/to/here")
-    left_out = [line.split()[1] for line in said.splitlines() if line.startswith("warning:")]
+    done = daemon.hostctl("volume", "put", name, str(top), "/to/here")
+    assert (done.returncode, "folder could not be sent" in done.stderr) == (2, True)
+    left_out = [line.split()[1] for line in done.stderr.splitlines() if line.startswith("warning:")]
     assert sorted(left_out) == [f"{top}/{each}" for each in ("dangling", "folder", "pipe")]
     files = hostd.Volume.from_name(name).listdir("/to/here", recursive=True)
     assert [each.path for each in files] == ["to/here/copy", "to/here/sub", "to/here/sub/file"]
@@ -139,14 +140,16 @@ def test_links_come_along_unless_they_lead_out_of_the_directory(daemon, name, tm
     records = [{"path": path, "kind": "symlink", "target": to} for path, to in links.items()]
     hostd.Volume.from_name(name).put(records, force=False)
     back, scratch = tmp_path / "back", tmp_path / "scratch"
-    said = volume(daemon, "get", name, "/", back)
+    done = daemon.hostctl("volume", "get", name, "/", str(back))
+    said = done.stderr
+    assert done.returncode == InvalidError.exit_status
     assert (back / "s/model").read_bytes() == b"w"
     assert sorted(os.listdir(back)) == ["blobs", "s"]
     assert all(f"{each} is left out" in said for each in ("up", "etc", "round"))
     (back / "blobs").rename(scratch)
     (scratch / "weights").unlink()
     (back / "blobs").symlink_to(scratch)  # The user's own link is followed.
-    volume(daemon, "get", name, "/", back)
+    daemon.hostctl("volume", "get", name, "/", str(back))
     assert read(scratch) == {"weights": b"w"}
 
 

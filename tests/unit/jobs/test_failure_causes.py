@@ -214,14 +214,14 @@ def test_heartbeats_are_no_work_but_light_work_and_a_gpu_are(cpu_s_by_sample, is
     assert activity.idle_s == 300 if is_idle else activity.idle_s < 10
 
 
-def end_after(name, status, slurm=None, **state):
+def end_after(name, status, slurm=None, output=(), **state):
     program = JobProgram(signal=JobSignal(name=name, before_s=60), slurm=slurm)
     kept = KeptAttempt(
         boot_id="", container=None, held=None, lib="", paths=None, earlier=None,
         memory_limit_mib=0, deadline_s=0, time_s=0, **state,
     )  # fmt: skip
     exited = ContainerExit(exit_code=status, signal=None, oom=False, peak_bytes=0)
-    return name_end(job()._replace(program=program), kept, exited, "")
+    return name_end(job()._replace(program=program), kept, exited, "", output)
 
 
 @pytest.mark.parametrize("state", ["is_warned", "was_warned"])
@@ -240,6 +240,27 @@ def test_an_exit_after_the_warning_names_the_signal(name, status, outcome, state
     assert end.outcome == outcome
     assert name in end.reason
     assert not end.is_plain
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "outcome"),
+    [
+        ([], [], "timed_out"),
+        (["step 1/100", "step 2/100"], ["step 3/100", "saved"], "timed_out"),
+        (["step 1 loss 0.9", "step 2 loss 0.8"], ["step 3 loss 0.7", "saved step 3"], "timed_out"),
+        (["step 1/100"], [f"step {n}/100" for n in range(2, 9)], "timed_out"),
+        (["step 97/100", "step 98/100"], ["saved", "step 99/100", "step 100/100"], "succeeded"),
+        (["step 1 loss 0.9"], [f"step {n} loss 0.5" for n in range(2, 7)], "succeeded"),
+    ],
+)
+def test_a_job_that_leaves_at_its_warning_has_reached_its_limit(before, after, outcome):
+    output = [
+        LogLine(at_us=(at + 1) * 10**6, container_id="ct-1", stream="stdout", text=text)
+        for at, text in enumerate(before + after)
+    ]
+    warned_at_us = len(before) * 10**6 + 1
+    end = end_after("SIGUSR1", 0, output=output, is_warned=True, warned_at_us=warned_at_us)
+    assert end.outcome == outcome
 
 
 def test_an_exit_before_the_warning_is_a_success():

@@ -32,6 +32,7 @@ class Host:
         items = [self.record(path) for path in (*self.links, *self.files)]
         reply = {"items": items, "state": "succeeded", "saved_at_us": 1, "is_stopping": False}
         reply |= {"unsaved": "", "lacks_last_files": False, "purged": ""}
+        reply |= {"submitted_at_us": THEN_NS // 1000 - 3600 * 10**6}
         return json.dumps(reply | {"leased_save": None}).encode()
 
     def chunks(self, method, route, body, timeout):
@@ -57,6 +58,20 @@ def test_only_what_is_missing_or_older_is_fetched(tmp_path):
     assert download(host, "fc-1", tmp_path, force=True).written == ["new"]
     status = (tmp_path / "new").stat()
     assert (status.st_mtime_ns, status.st_mode & 0o7777) == (THEN_NS, 0o750)
+
+
+def test_a_file_that_was_edited_while_the_job_ran_is_not_replaced(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    (to := tmp_path / "to").mkdir()
+    for name, minutes_ago in {"edited": 30, "submitted": 90}.items():
+        (to / name).write_text("mine")
+        os.utime(to / name, ns=(0, THEN_NS - minutes_ago * 60 * 10**9))
+    host = Host({"edited": b"1", "submitted": b"2", "log": b"3"})
+    done = download(host, "fc-1", to)
+    assert done.skipped == {"edited": "the local file was changed after the job was submitted"}
+    assert ((to / "edited").read_text(), done.written) == ("mine", ["log", "submitted"])
+    host.files["log"] = b"3 and more"
+    assert download(host, "fc-1", to).written == ["log"]
 
 
 def test_nothing_is_written_outside_the_directory(tmp_path):

@@ -114,7 +114,7 @@ def test_what_cannot_be_sent_is_named_and_the_rest_arrives(volume, tmp_path):
             (top / "gone").unlink()
             (top / "changes").write_text("longer text")
 
-    with pytest.raises(InvalidError, match="gone could not be sent"):
+    with pytest.raises(InvalidError, match="outer could not be sent .*, nor could 1 more"):
         put(volume, top, warn=warn)
     assert said == [
         "dangling is left out: it is a link to nothing",
@@ -146,12 +146,12 @@ def test_get_notices_a_file_that_was_replaced_with_the_same_size_and_time(volume
 def test_the_sdk_copies_links_and_spares_their_targets_in_the_volume(volume, run):
     put(volume, run)
     relink(run / "z", "two")
-    for local, remote in ((run, "/run"), (run / "sub", "/plain")):
-        with pytest.warns(UserWarning, match="to a directory"), volume.batch_upload(True) as batch:
-            batch.put_directory(local, remote)
+    with pytest.warns(UserWarning, match="to a directory"), volume.batch_upload(True) as batch:
+        batch.put_directory(run, "/run")
+    with pytest.warns(UserWarning, match="outside"), pytest.raises(InvalidError, match="outside"):
+        volume.batch_upload(True).put_directory(run / "sub", "/plain")
     back = fetched(volume, run)
     assert [(back / name).read_text() for name in ("one", "z")] == ["one", "two"]
-    assert [each.path for each in volume.listdir("plain")] == ["plain/three"]
 
 
 @pytest.mark.parametrize(
