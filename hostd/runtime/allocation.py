@@ -255,7 +255,7 @@ class Allocation:
     """One entry of the table and its container. ``async with`` closes it."""
 
     is_stopping = False
-    """Its grace period has begun."""
+    """The container's grace period has begun."""
     unified_bytes = 0
     """The host's memory that it holds through a GPU, which its cgroup does not count."""
     unified_peak_bytes = 0

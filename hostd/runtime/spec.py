@@ -47,7 +47,7 @@ class BindMount:
     may_block: bool = False
     """The source is a directory whose server may be away."""
     shares_locks: bool = False
-    """It is a versioned volume whose locks must reach the daemon (``volumes/locks/``)."""
+    """The source is a versioned volume whose locks reach the daemon (``volumes/locks/``)."""
 
     def is_directory(self) -> bool:
         """Return whether the source is a directory, without waiting for a server."""

@@ -124,7 +124,7 @@ class FunctionContainer(Workload):
         self.output = self
         self.is_full = fullness_of(events)
         self._answered: dict[int, HeldInput] = {}
-        """These inputs have a last answer, which waits behind a flood of lines or for a commit."""
+        """The inputs whose last answer waits behind a flood of lines, or for a commit."""
         self._loop = asyncio.get_running_loop()
         self._survivor = survivor
         held = survivor.inputs if survivor is not None else None

@@ -113,7 +113,7 @@ class Output(msgspec.Struct, frozen=True, array_like=True, tag="output"):
 
 
 class Ended(msgspec.Struct, frozen=True, array_like=True, tag="ended"):
-    """As ``ContainerEvents.input_ended``."""
+    """An input has ended, although its answer may still wait for a commit."""
 
     token: int
     timings: InputTimings

@@ -98,7 +98,7 @@ class MountLocks:
         self._left: set[bytes] = set()
         """The last delivery has left these paths as they were."""
         self._behind: dict[bytes, float] = {}
-        """These files are kept outdated by a lock. Each has the end of the wait for its readers."""
+        """For each file that a lock keeps outdated, the time at which the wait for readers ends."""
         self._problem = ""
         """Why the last delivery has failed for some file."""
 

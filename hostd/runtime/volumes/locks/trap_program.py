@@ -88,7 +88,7 @@ class Call(NamedTuple):
     is_flock: bool
     may_block: bool
     is_upgrade: bool
-    """Its descriptor has a shared lock already."""
+    """The call's descriptor has a shared lock already."""
     appended: list[str]
     """The files of the volume that the caller has open for appending."""
     began_s: float
