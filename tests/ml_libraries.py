@@ -78,3 +78,13 @@ def data_libraries() -> Path:
         subprocess.run([*pip, *packages], check=True, timeout=1_800)
 
     return kept("data-libraries", (packages, DEBIAN_PYTHON), make)
+
+
+def optuna_library() -> Path:
+    """A directory for the PYTHONPATH with Optuna."""
+
+    def make(top: Path) -> None:
+        pip = [python_of_default_image(), "-m", "pip", "install", "--quiet", "--target", str(top)]
+        subprocess.run([*pip, "optuna"], check=True, timeout=600)
+
+    return kept("optuna", DEBIAN_PYTHON, make)

@@ -1,17 +1,16 @@
 """Locks on a versioned volume, with real programs on two hosts and while those fail."""
 
 import shutil
-import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
-from hostd.shared.default_image import DEBIAN_PYTHON
 from tests.cluster.guests import lab_with_guests
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
-from tests.kept import kept
-from tests.support.pythons import python_of_default_image
+from tests.ml_libraries import optuna_library
+from tests.support.slow_disks import frozen_disk
 from tests.support.small_lab import SmallLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1_800)]
@@ -45,7 +44,8 @@ def _leaves_nothing():
 
 @pytest.fixture(scope="module")
 def lab():
-    with SmallLab(3, has_base_image=True) as lab:
+    with SmallLab(3, disks={3: 3_000}, has_base_image=True) as lab:
+        (lab.work / ".hostdignore").write_text("disk-*\n")
         lab.wait_safe()
         yield lab
 
@@ -60,29 +60,69 @@ def output(lab, job):
     return lab.ctl("logs", job).strip().splitlines()[-1]
 
 
-def test_sqlite_keeps_all_rows_while_each_daemon_is_killed(lab):
-    lab.ctl("volume", "create", "rows")
-    jobs = {
-        name: submit(lab, host, "rows", "--env", f"NAME={name}", "--", "python", "-c", COUNTS)
-        for name, host in (("a", 1), ("b", 2), ("c", 2))
-    }
+class Writers:
+    """Jobs that add rows to one database, each on its host, until they are told to end."""
 
-    def counts():
-        marks = (lab.shared / f"rows-{name}" for name in jobs)
+    def __init__(self, lab, volume, **hosts):
+        self.lab, self.volume = lab, volume
+        lab.ctl("volume", "create", volume)
+        (lab.shared / "enough").unlink(missing_ok=True)
+        self.jobs = {
+            name: submit(lab, host, volume, "--env", f"NAME={name}", "--", "python", "-c", COUNTS)
+            for name, host in hosts.items()
+        }
+        self.all_go_on()
+
+    def counts(self):
+        marks = (self.lab.shared / f"rows-{name}" for name in self.jobs)
         return [each.stat().st_size if each.exists() else 0 for each in marks]
 
-    def all_go_on():
-        before = counts()
-        wait_for("more rows", lambda: all(n > m + 5 for n, m in zip(counts(), before, strict=True)))
+    def all_go_on(self):
+        before = self.counts()
+        wait_for(
+            "more rows",
+            lambda: all(n > m + 5 for n, m in zip(self.counts(), before, strict=True)),
+            deadline_s=300,
+        )
 
-    all_go_on()
+    def end(self):
+        """Return the rows that the jobs' last attempts have reported, and those in the database."""
+        (self.lab.shared / "enough").touch()
+        reported = sum(int(output(self.lab, job)) for job in self.jobs.values())
+        checks = submit(self.lab, 2, self.volume, "--", "python", "-c", CHECKS)
+        rows, integrity = output(self.lab, checks).split()
+        assert integrity == "ok"
+        return reported, int(rows)
+
+
+def test_sqlite_keeps_all_rows_while_each_daemon_is_killed(lab):
+    writers = Writers(lab, "rows", a=1, b=2, c=2)
     for host in (lab.leader(), lab.host(2), lab.host(1)):
         host.kill9()
         host.start()
-        all_go_on()
-    (lab.shared / "enough").touch()
-    rows = sum(int(output(lab, job)) for job in jobs.values())
-    assert output(lab, submit(lab, 3, "rows", "--", "python", "-c", CHECKS)) == f"{rows} ok"
+        writers.all_go_on()
+    reported, rows = writers.end()
+    assert rows == reported
+
+
+def test_sqlite_keeps_all_rows_while_a_writers_disk_stalls(lab):
+    writers = Writers(lab, "stalled", d=1, e=3)
+    with frozen_disk(lab.host(3).data_dir):
+        time.sleep(15)
+    writers.all_go_on()
+    reported, rows = writers.end()
+    assert rows == reported
+
+
+def test_sqlite_stays_whole_through_a_writers_power_cut(lab):
+    writers = Writers(lab, "cut", f=1, g=3)
+    lab.wait_safe()
+    with lab.switched_off(3):
+        pass
+    writers.all_go_on()
+    reported, rows = writers.end()
+    # The lost attempt's rows are there as far as it had committed them to the volume.
+    assert reported < rows <= sum(writers.counts()) + 1
 
 
 def test_a_holder_that_is_lost_with_its_host_blocks_nobody_for_ever(lab):
@@ -96,16 +136,10 @@ def test_a_holder_that_is_lost_with_its_host_blocks_nobody_for_ever(lab):
     lab.try_ctl("-y", "job", "cancel", holder)
 
 
-def install_optuna(top):
-    """These hosts reach no registry."""
-    pip = [python_of_default_image(), "-m", "pip", "install", "--quiet", "--target", top]
-    subprocess.run([*pip, "optuna"], check=True, timeout=600)
-
-
 def test_an_optuna_study_keeps_the_trials_of_two_hosts(lab):
     lab.ctl("volume", "create", "study")
     shutil.copy(SWEEP, lab.work)
-    shutil.copytree(kept("optuna", DEBIAN_PYTHON, install_optuna), lab.shared / "lib")
+    shutil.copytree(optuna_library(), lab.shared / "lib")
     sweep = ("--env", "PYTHONPATH=/s/lib", SWEEP.name, "/v/study.db")
     assert output(lab, submit(lab, 1, "study", *sweep, "0")) == "0"
     for job in [submit(lab, host, "study", *sweep, "10") for host in (1, 2, 1, 2)]:

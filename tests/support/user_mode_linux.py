@@ -20,6 +20,14 @@ RELEASES = {"6.1": 12, "6.12": 13}
 """The release of Debian that has each kernel."""
 PACKAGES = ("user-mode-linux", "libc6")
 TIMEOUT_S = 800
+NFT = """#!/bin/sh
+case "$*" in
+*-v*) echo "nftables v1.0.6" ;;
+*-j*) echo '{"nftables": []}' ;;
+*-f*) cat >/dev/null ;;
+esac
+"""
+"""A daemon in the guest needs this stand-in, since the kernel has no nftables of the family inet."""
 
 needs_x86 = pytest.mark.skipif(
     platform.machine() != "x86_64", reason="not here: User-Mode Linux needs x86-64"

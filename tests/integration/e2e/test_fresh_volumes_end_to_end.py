@@ -68,6 +68,17 @@ class Lab:
 
             return answer
 
+        class Model:
+            @hostd.enter()
+            def load(self):
+                Path("/data/loaded").write_text("by its hook")
+
+            @hostd.method()
+            def answer(self):
+                Path("/data/answered").write_text(Path("/data/asked").read_text())
+                return os.environ["HOSTD_CONTAINER_ID"]
+
+        self.model = self.app.cls(**options)(Model)
         read_only = options | {"volumes": {"/data": volume.with_mount_options(read_only=True)}}
         self.run = hostd_run = self.app.function(name="run", **options)(run)
         self.other = self.app.function(name="other", **options)(run)
@@ -131,6 +142,21 @@ def test_a_mounted_directory_that_others_delete_and_make_again_shows_its_new_fil
     assert lab.in_part.remote(look) == []
     put(lab.volume, "some/part/new", b"")
     assert lab.in_part.remote(look) == ["new"]
+
+
+def test_a_method_of_a_warm_class_is_an_input_like_any_other(lab):
+    containers = set()
+    for question in (b"1", b"2", b"3"):
+        put(lab.volume, "asked", question)
+        containers.add(lab.model().answer.remote())
+        assert stored(lab.volume, "answered") == question
+    assert (len(containers), stored(lab.volume, "loaded")) == (1, b"by its hook")
+
+
+def test_the_files_of_a_spawned_map_are_there_when_its_results_are(lab):
+    paths = [f"/data/spawned-{number}" for number in range(600)]
+    assert len(list(lab.write.spawn_map(paths, paths).iter())) == len(paths)
+    assert lab.other.remote("out = len(list(Path('/data').glob('spawned-*')))") == len(paths)
 
 
 def test_a_generators_value_comes_after_its_file(lab):

@@ -18,19 +18,12 @@ from hostd.peer import installer
 from scripts.bundle.archive import ENTRY_POINTS
 from tests.base_image import copy_base_image
 from tests.support import main_job
-from tests.support.user_mode_linux import needs_x86, run_script
+from tests.support.user_mode_linux import NFT, needs_x86, run_script
 
 TIMEOUT_S = 1_800
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(TIMEOUT_S + 900), needs_x86]
 
-NFT = """#!/bin/sh
-case "$*" in
-*-v*) echo "nftables v1.0.6" ;;
-*-j*) echo '{"nftables": []}' ;;
-*-f*) cat >/dev/null ;;
-esac
-"""
 SCRIPT = f"""
 set -eu
 export SHARE=/mnt/share PATH=/mnt/opt/current/bin:/mnt/share:$PATH HOME=/mnt/home TMPDIR=/mnt/tmp
