@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from hostd.sdk.image import Image as Image
     from hostd.sdk.joblib_backend import register_joblib as register_joblib
     from hostd.sdk.jobs import Job as Job
-    from hostd.sdk.magic import load_ipython_extension as load_ipython_extension
     from hostd.sdk.marks import batched as batched
     from hostd.sdk.marks import concurrent as concurrent
     from hostd.sdk.marks import enter as enter
     from hostd.sdk.marks import exit as exit
     from hostd.sdk.marks import method as method
     from hostd.sdk.marks import parameter as parameter
+    from hostd.sdk.notebooks.magic import load_ipython_extension as load_ipython_extension
     from hostd.sdk.output import enable_output as enable_output
     from hostd.sdk.probes import Probe as Probe
     from hostd.sdk.proxy import Proxy as Proxy
@@ -99,7 +99,7 @@ _HOMES = {
     "enable_output": "hostd.sdk.output",
     "forward": "hostd.sdk.forwarding",
     "is_local": "hostd.sdk.context",
-    "load_ipython_extension": "hostd.sdk.magic",
+    "load_ipython_extension": "hostd.sdk.notebooks.magic",
     "register_joblib": "hostd.sdk.joblib_backend",
     "asgi_app": "hostd.sdk.web",
     "fastapi_endpoint": "hostd.sdk.web",

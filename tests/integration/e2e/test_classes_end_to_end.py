@@ -3,7 +3,9 @@
 from pathlib import Path
 
 import classes
+import idna
 import pytest
+import yarl
 
 import hostd
 
@@ -118,3 +120,54 @@ def test_cells_of_notebooks_run_in_containers(daemon):
     with pytest.raises(hostd.exception.InvalidError, match="%%hostd was given"):
         shell.run("cpu", "1")
     shell.run.__self__.close()
+
+
+NOTEBOOK = """
+class Model:
+    def fit(self):
+        self.weights = [1.5]
+        steps.append("fitted")
+        return self
+def count():
+    global calls
+    calls += 1
+prices, steps, calls, gone, untouched = {"tea": 1}, [], 0, 1, [[]]
+model, settings = Model(), {"MODE": "test"}
+everything, inner = [prices, model, steps], untouched[0]
+"""
+
+
+@pytest.fixture
+def notebook(daemon):
+    shell = Shell()
+    hostd.load_ipython_extension(shell)
+    shell.user_ns["__name__"] = "__main__"
+    exec(NOTEBOOK, shell.user_ns)
+    yield shell
+    shell.run.__self__.close()
+
+
+def test_a_cell_changes_the_notebooks_objects_as_it_would_locally(notebook):
+    notebook.run("", "prices['coffee'] = 2; same = model.fit(); count(); del gone; len(untouched)")
+    names = notebook.user_ns
+    prices, model, steps = names["everything"]
+    assert (prices, model.weights, steps) == ({"tea": 1, "coffee": 2}, [1.5], ["fitted"])
+    assert (names["calls"], "gone" in names) == (1, False)
+    assert names["same"] is names["model"] is model
+    assert names["untouched"][0] is names["inner"]
+
+
+def test_a_cell_follows_the_values_of_its_keywords(notebook):
+    line = "env=settings, image=__import__('hostd').Image.debian_slim()"
+    cell = "import os\nos.environ['MODE'], os.environ['HOSTD_CONTAINER_ID']"
+    first = notebook.run(line, cell)
+    assert notebook.run(line, cell) == first
+    notebook.user_ns["settings"]["MODE"] = "prod"
+    assert (first[0], notebook.run(line, cell)[0]) == ("test", "prod")
+
+
+@pytest.mark.long
+def test_a_cell_has_the_packages_of_its_imports_and_variables_at_the_notebooks_versions(notebook):
+    notebook.user_ns["address"] = yarl.URL("http://lab/a")
+    found = notebook.run("", "import idna\nidna.__version__, address / 'b'")
+    assert found == (idna.__version__, yarl.URL("http://lab/a/b"))

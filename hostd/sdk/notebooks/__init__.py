@@ -1,0 +1,1 @@
+"""The magic ``%%hostd``, which runs the cell of a notebook in a container."""
