@@ -14,6 +14,7 @@ import os
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from hostd.sdk.stream import Stream
 
 LOOK_EVERY_S = 0.1
+RACES_MAX = 5
+"""A file that changes during more loads in a row is written by the program itself."""
 SETTLED_S = 0.05
 """Without a change for so long, whoever writes has finished: editors write several files."""
 Stamps = dict[str, Optional[tuple[int, int, int]]]
@@ -68,6 +71,7 @@ def _serve(settings: Settings, shown: Progress, load: Call, *, reloads: bool) ->
 
     stream = SteadyStream(settings.client(), on_logs=shown.logs, on_container=shown.container)
     running: dict[str, dict[str, Any]] = {}
+    races: Counter[str] = Counter()
     stream.revive = partial(_revive, settings.client(), running)
     try:
         while True:
@@ -83,7 +87,7 @@ def _serve(settings: Settings, shown: Progress, load: Call, *, reloads: bool) ->
                     shown.say(line)
             elif not running:
                 raise click.exceptions.Exit(1)
-            _wait(loaded["files"] if reloads else [], stream, loaded_ns=begun_ns)
+            _wait(loaded["files"] if reloads else [], stream, loaded_ns=begun_ns, races=races)
     finally:
         stream.close()
 
@@ -98,14 +102,22 @@ def _revive(client: Client, running: dict[str, dict[str, Any]], stream: Stream) 
     return {}
 
 
-def _wait(files: Iterable[str], stream: Any, *, loaded_ns: int) -> None:
-    """Return when one of the files has changed; raises when the host has gone."""
+def _wait(files: Iterable[str], stream: Any, *, loaded_ns: int, races: Counter[str]) -> None:
+    """Return when one of the files has changed; raises when the host has gone.
+
+    Args:
+        races: for each path, during how many loads in a row it has changed.
+    """
     watched = sorted({*files, *map(os.path.dirname, files)})
     before = _stamps(watched)
     for path, stamp in before.items():
         # Saved while the version was loaded or its image was built: that may not have seen it.
-        if path.endswith(".py") and stamp is not None and loaded_ns <= stamp[0] <= time.time_ns():
-            before[path] = None
+        if stamp is not None and loaded_ns <= stamp[0] <= time.time_ns():
+            races[path] += 1
+            if path.endswith(".py") or races[path] <= RACES_MAX:
+                before[path] = None
+        else:
+            del races[path]
     while True:
         time.sleep(LOOK_EVERY_S)
         if stream.error is not None:
