@@ -22,6 +22,10 @@ def gang_defaults(gang: Gang, container_id: str, *, gpus: int) -> dict[str, str]
     }
     if len(gang.members) > 1:
         found["PL_TRAINER_NUM_NODES"] = str(len(gang.members))
+        # LLaMA-Factory, ms-swift and OpenMMLab's scripts start torchrun themselves, with these.
+        # The first does so for a single GPU only if it is forced to.
+        found |= {"NNODES": found["PET_NNODES"], "NPROC_PER_NODE": found["PET_NPROC_PER_NODE"]}
+        found["FORCE_TORCHRUN"] = "1"
         if not gpus:  # Otherwise accelerate and transformers' Trainer train alone in each process.
             found["ACCELERATE_USE_CPU"] = "true"
     if gang.network == "own":

@@ -92,9 +92,8 @@ def engine_command(serving: Serving, model_path: str, projector: str = "") -> li
         words = list(serving.arguments)
         return ["sh", "-c", words[0]] if len(words) == 1 else words
     if serving.engine == VLLM:
-        count = (serving.gpu or "").partition(":")[2] or "1"
         own = ["vllm", "serve", model_path, "--served-model-name", serving.name]
-        own += ["--tensor-parallel-size", count]
+        own += _tensor_size(serving)
     else:
         own = ["llama-server", "--model", model_path, "--alias", serving.name, "--no-slots"]
         if projector and {"-mm", "--mmproj", "--no-mmproj"}.isdisjoint(serving.arguments):
@@ -102,6 +101,18 @@ def engine_command(serving: Serving, model_path: str, projector: str = "") -> li
         if serving.cpu and {"-t", "--threads"}.isdisjoint(serving.arguments):
             own += ["--threads", str(math.ceil(serving.cpu))]
     return [*own, *serving.arguments, *address]
+
+
+def _tensor_size(serving: Serving) -> list[str]:
+    """Return the option that makes vLLM use the GPUs that the person's own sizes leave."""
+    line = " ".join(serving.arguments).replace("_", "-")
+    if re.search(r"(?<!\S)(?:--tensor-parallel-size|-tp)[ =]", line):
+        return []
+    # vLLM needs the product of these sizes.
+    others = r"--(?:pipeline|data|prefill-context)-parallel-size|-pp|-dp|-pcp"
+    sizes = dict(re.findall(rf"(?<!\S)({others})[ =]([1-9]\d*)", line))
+    count = int((serving.gpu or "").partition(":")[2] or 1)
+    return ["--tensor-parallel-size", str(max(count // math.prod(map(int, sizes.values())), 1))]
 
 
 def engine_image(serving: Serving) -> Image:

@@ -96,6 +96,8 @@ async def test_a_rank_is_known_by_its_id(one, monkeypatch):
     assert one.scheduler.has_container(ranks[2].id)
     gang = ranks[2].function.gang
     assert gang_defaults(gang, ranks[2].id, gpus=8)["PET_NPROC_PER_NODE"] == "8"
+    of_tools = {"NNODES": str(len(gang.members)), "NPROC_PER_NODE": "1", "FORCE_TORCHRUN": "1"}
+    assert gang_defaults(gang, ranks[2].id, gpus=1).items() >= of_tools.items()
     with pytest.raises(InvalidError, match="does not run in a cluster"):
         hostd.Cluster.from_context()
     own = {"HOSTD_CONTAINER_ID": ranks[2].id, **gang_variables(gang, ranks[2].id)}

@@ -39,6 +39,15 @@ ADDRESS = "--host 127.0.0.1 --port 8000"
             f"vllm serve /m --served-model-name lab/chat --tensor-parallel-size 1 --port 1 {ADDRESS}",
         ),
         (
+            {"gpu": "A100:8", "arguments": ["--pipeline_parallel_size=2", "-dp", "2"]},
+            "vllm serve /m --served-model-name lab/chat --tensor-parallel-size 2"
+            f" --pipeline_parallel_size=2 -dp 2 {ADDRESS}",
+        ),
+        (
+            {"arguments": ["-tp", "1"]},
+            f"vllm serve /m --served-model-name lab/chat -tp 1 {ADDRESS}",
+        ),
+        (
             {"engine": LLAMA_CPP, "cpu": 1.5},
             f"llama-server --model /m --alias lab/chat --no-slots --threads 2 {ADDRESS}",
         ),
