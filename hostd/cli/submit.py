@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.jobs.late_options import refuse_late_options
 from hostd.cli.jobs.submit_doubts import doubts
 from hostd.cli.jobs.submit_help import write_options
 from hostd.cli.jobs.submit_words import as_command
@@ -21,7 +22,7 @@ from hostd.errors import ConnectionError, InvalidError, NotFoundError, TimeoutEr
 from hostd.sdk.submission.job_arguments import ScriptOptions
 from hostd.sdk.submission.job_draft import JobDraft
 from hostd.sdk.submission.job_options import GRACE_S, OPTIONS
-from hostd.sdk.submission.job_script import directives, find_script
+from hostd.sdk.submission.job_script import directives, find_script, has_sbatch_lines
 from hostd.sdk.waiting import finish
 
 _SCRIPT, _WRITTEN = "hostd.submit.script", "hostd.submit.written"
@@ -56,14 +57,13 @@ class _Submit(Command):
         ctx.meta[_COMMAND] = as_command(typed)
         script = ctx.meta[_SCRIPT] = find_script(ctx.meta[_COMMAND][0])
         written = ctx.meta[_WRITTEN] = ScriptOptions()
-        reads = ctx.params["slurm"]
         lines = []
-        if reads:
-            from hostd.cli.jobs.submit_slurm import from_sbatch
+        if ctx.params["slurm"] or has_sbatch_lines(script):
+            from hostd.sdk.submission.job_slurm import from_sbatch
 
             words, ctx.meta[_SLURM] = from_sbatch(script, _warn)
             lines.append(("#SBATCH", words))
-        lines += directives(script, _warn, reads_sbatch=reads) if script else ()
+        lines += directives(script, _warn) if script else ()
         # A line may also have flags of the command itself, such as --wait, which click reads.
         own: list[str] = []
         places: dict[str | None, str] = {}
@@ -128,7 +128,7 @@ def _job_options(command: Any) -> Any:
 @click.option(
     "--slurm",
     is_flag=True,
-    help="Read the script's #SBATCH lines, and make srun available in the job.",
+    help="Run a script without #SBATCH lines as Slurm's too, with srun.",
 )
 @click.option(
     "--no-workspace",
@@ -178,6 +178,8 @@ def command(
     options["workspace"], notes = (
         (None, []) if no_workspace else default_workspace(settings, options)
     )
+    if not meta[_IS_SEPARATED]:
+        refuse_late_options(executed, meta[_SCRIPT], options)
     job = JobDraft(executed, meta[_SCRIPT], options, places, _warn)
     if wait and options["schedule"]:
         raise click.UsageError("--wait cannot be given with --schedule, which never ends")

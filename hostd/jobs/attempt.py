@@ -44,7 +44,12 @@ from hostd.fs.mounts.copy_ups import CopyUps
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import causes, ends, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
-from hostd.jobs.container_spec import container_spec, prepare_root, with_strict_line
+from hostd.jobs.container_spec import (
+    container_spec,
+    prepare_root,
+    through_entrypoint,
+    with_strict_line,
+)
 from hostd.jobs.durable_exit import DurableExits
 from hostd.jobs.earlier_attempts import (
     make_room_for_checkpoint,
@@ -599,6 +604,9 @@ class JobAttempt(Attempt, Workload):
             self._launcher_files = tuple(steering.files)
             for text in steering.notes:
                 self.say(text)
+        program, image = self._job.program, self._jobs.images.manifest(self._job.layers[-1]).config
+        if image.entrypoint and not (program.slurm or program.workspace or program.is_warm):
+            spec = await finish_in_thread(partial(through_entrypoint, spec, image))
         self._paths = await finish_in_thread(lambda: self._prepare_root(spec))
         self._is_preparing = False
         return spec

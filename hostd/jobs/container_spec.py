@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 import os
+import posixpath
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from hostd.agent.functions.function_spec import API_TARGET, OUTPUT_TARGET, allow_source
+from hostd.jobs.entrypoints import wraps_commands
 from hostd.jobs.pipelines import with_pipefail
 from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
@@ -17,6 +19,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.oci import rootfs
+from hostd.runtime.oci.bundle import DEFAULT_PATH
 from hostd.runtime.spec import (
     HOST_FILES,
     IMPORT_DIRECTORY,
@@ -110,6 +113,21 @@ def with_strict_line(spec: ContainerSpec) -> ContainerSpec:
     with rootfs.opened(spec.rootfs) as root_fd:
         has_bash = "bash" in rootfs.list_directory(root_fd, "/bin")
     return replace(spec, args=with_pipefail(spec.args, has_bash=has_bash))
+
+
+def through_entrypoint(spec: ContainerSpec, image: ImageConfig) -> ContainerSpec:
+    """Return a container that starts through its image's entrypoint, if that wraps it. Blocks."""
+    words = image.entrypoint
+    if tuple(spec.args[: len(words)]) == words or spec.env.get("HOSTD_ENTRYPOINT") == "0":
+        return spec
+    with rootfs.opened(spec.rootfs) as root_fd:
+
+        def read(name: str) -> str:
+            folders = [spec.cwd] if "/" in name else spec.env.get("PATH", DEFAULT_PATH).split(":")
+            texts = (rootfs.read_text(root_fd, posixpath.join(each, name)) for each in folders)
+            return next(filter(None, texts), "")
+
+        return replace(spec, args=(*words, *spec.args)) if wraps_commands(words, read) else spec
 
 
 def _with_sdk(env: Mapping[str, str]) -> dict[str, str]:

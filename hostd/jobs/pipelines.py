@@ -13,6 +13,7 @@ from typing import Final
 
 from hostd.jobs.resuming import line_position
 
+PARSED_CHARS_MAX: Final = 8192
 _STORED: Final = ("sh", "-o", "pipefail", "-c")
 _PIPEFAIL: Final = "(set -o pipefail) 2>/dev/null && set -o pipefail; "
 """Older releases of dash lack the option, but their images have bash."""
@@ -42,11 +43,11 @@ def with_pipefail(command: Sequence[str], *, has_bash: bool) -> tuple[str, ...]:
 
 
 def _strict(line: str) -> str:
-    tokens = list(_TOKEN.finditer(line))
+    tokens = list(_TOKEN.finditer(line)) if len(line) <= PARSED_CHARS_MAX else []
     has_nested_quotes = any(
         each[0][:1] == '"' and _ends_in_substitution(each[0]) for each in tokens
     )
-    if not (has_nested_quotes or _UNCLEAR.search(line)):
+    if tokens and not (has_nested_quotes or _UNCLEAR.search(line)):
         return _PIPEFAIL + _FUNCTIONS + _forgiving(line, tokens)
     # A condition such as "! ls | grep -q x" must not take the wrong branch.
     may_close = any(_EARLY_READER.match(each) for each in line.split("|")[1:])

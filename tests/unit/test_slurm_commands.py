@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from hostd.cli.jobs.submit_slurm import from_sbatch
 from hostd.config import Config, RuntimeConfig
 from hostd.control.work.slurm_features import has_features, usable_constraint
 from hostd.errors import InvalidError
@@ -19,6 +18,7 @@ from hostd.jobs.host_system import view_of
 from hostd.model import slurm as model
 from hostd.model.jobs import NewJob
 from hostd.sdk.submission.job_script import Script
+from hostd.sdk.submission.job_slurm import from_sbatch
 from hostd.slurm import COMMANDS, SOCKET, CommandError, layout, link, notation
 from hostd.slurm.batch_script import TABLE, directives
 from hostd.slurm.job_options import exported, job_of, merged

@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
+from hostd.cli.jobs.late_options import KEYS_OF_FLAGS, RESOURCES
 from hostd.cli.jobs.launcher_doubts import launcher_doubts
 from hostd.cli.jobs.submit_words import stray_operator
 from hostd.errors import InvalidError
 from hostd.sdk.projects.options import KEYS
 from hostd.sdk.submission.job_draft import JobDraft
-from hostd.sdk.submission.job_options import OPTIONS
 from hostd.sdk.submission.job_script import Script
 from hostd.shared.units import spell_limit
 
@@ -20,23 +20,14 @@ MEMORY_MIB_DOUBTED = 256
 """A smaller number without a unit was probably meant as gigabytes."""
 MINUTES_DOUBTED = 96
 """Up to this, a number without a unit may have been meant as hours."""
-_KEYS = {f"--{each.flag}": each.key for each in OPTIONS} | {
-    "--gpu": "gpus",
-    "--gres": "gpus",
-    "--mem": "memory",
-    "--cpus": "cpu",
-    "--wait": "",
-    "--dry-run": "",
-    "--slurm": "",
-}
-_RESOURCES = ("gpus", "gpu_memory", "cpu", "memory", "time", "nodes", "array")
 _IN_EVERY_IMAGE = ("hostd", "pip", "setuptools", "pkg_resources", "wheel", "cloudpickle")
 
 
 def doubts(job: JobDraft, script: Script | None, *, is_separated: bool) -> Iterator[str]:
     """Yield the warnings; ``is_separated`` says that ``--`` stood before the command."""
-    if not is_separated:
-        yield from _late_options(job, script)
+    late = (KEYS_OF_FLAGS.get(word.partition("=")[0]) for word in job.command[1:])
+    if not is_separated and not _has_gpu(job) and "gpus" in late:
+        yield "the command's own --gpus gives the job no GPU; the options of submit go first"
     if "CUDA_VISIBLE_DEVICES" in job.values["env"] and not _has_gpu(job):
         yield "CUDA_VISIBLE_DEVICES gives the job no GPU; --gpus 1 does"
     if operator := stray_operator(job.command):
@@ -64,32 +55,9 @@ def _has_gpu(job: JobDraft) -> bool:
     return job.options["gpus"] is not None or job.options["gpu_memory"] is not None
 
 
-def _late_options(job: JobDraft, script: Script | None) -> Iterator[str]:
-    """Warn of the options of submit that stand after the script, unless they are its own."""
-    late = []
-    for flag in dict.fromkeys(word.partition("=")[0] for word in job.command[1:]):
-        key = _KEYS.get(flag)
-        if key is None or (key and job.options[key] not in (None, False, [])):
-            continue
-        if script is None:  # Programs have options such as --name and --host of their own.
-            is_own = key not in _RESOURCES and not _names_script(job.command)
-        else:
-            is_own = flag in script.text
-        # A script that takes --gpus itself still gets none.
-        if not _has_gpu(job) if key == "gpus" else not is_own:
-            late.append(flag)
-    if late:
-        verbs = ("stands", "goes") if len(late) == 1 else ("stand", "go")
-        gpu = ", and the job has no GPU" if "gpus" in map(_KEYS.get, late) else ""
-        yield (
-            f"{', '.join(late)} {verbs[0]} after the command and {verbs[1]} to it{gpu}; the options"
-            " of submit go first (-- before the command says that you mean it so)"
-        )
-
-
 def _odd_variables(job: JobDraft) -> Iterator[str]:
     for name, value in job.values["env"].items():
-        if _KEYS.get(f"--{name}") in _RESOURCES:
+        if KEYS_OF_FLAGS.get(f"--{name}") in RESOURCES:
             yield f"{name}={value:.40} only sets a variable; the option is --{name} {value:.40}"
         elif re.fullmatch(r"[^,=]*(?:,[A-Z][A-Z0-9_]*=[^,=]+)+", value):
             yield f"all that follows {name}= is its value; each variable needs an --env of its own"
@@ -146,10 +114,6 @@ def _odd_sweep(job: JobDraft, script: Script | None) -> Iterator[str]:
     for name in dict.fromkeys(used):
         if name.isidentifier() and name not in sweep["names"]:
             yield f"{{{name}}} stays as it is, because --each has only {', '.join(sweep['names'])}"
-
-
-def _names_script(words: Sequence[str]) -> bool:
-    return any(each.endswith(".py") for each in words)
 
 
 def _bare_numbers(job: JobDraft) -> Iterator[str]:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 
 from hostd.errors import InvalidError
-from hostd.sdk.projects.workspace import is_inside
 from hostd.sdk.submission import job_ignore
 from hostd.sdk.submission.job_directory import DIRECTORY
 from hostd.sdk.submission.job_draft import JobDraft
@@ -19,14 +18,6 @@ from hostd.sdk.submission.job_script import Script
 NAMED_MAX = 20
 DIRECTORIES_MAX = 50
 """So many directories below an ignored one are searched for results."""
-_OF_SESSIONS = re.compile(
-    r"_.*|PWD|OLDPWD|SHLVL|SHELL|HOME|USER|LOGNAME|MAIL|HOSTNAME|LANG|LANGUAGE|LINES|COLUMNS|PS\d"
-    r"|DISPLAY|BROWSER|EDITOR|VISUAL|PAGER|COLORTERM|LS_COLORS|FORCE_COLOR|MOTD_SHOWN|STY|WINDOW"
-    r"|GIT_(?:PAGER|ASKPASS|EDITOR)|VIRTUAL_ENV_PROMPT|XDG_(?:RUNTIME_DIR|SESSION_.*)"
-    r"|(?:HOSTD|SSH|LC|VSCODE|JUPYTER|JPY|CONDA|MAMBA|BASH|PROMPT|PYDEVD|PYXTERM|DBUS)_.*"
-    r"|TERM(?:_.*|INFO)?|(?:TMUX|LESS|CLICOLOR).*|HIST(?:SIZE|FILE.*|CONTROL)"
-)
-"""Shells, terminals and editors set these, and no result depends on them."""
 _RESULTS_NAME = re.compile(
     r"(?i)(?<![a-z])(?:out|output|run|result|checkpoint|ckpt|experiment|exp|save|saved|work_dir"
     r"|lightning_log|mlrun|snapshot)s?(?![a-z])"
@@ -38,13 +29,6 @@ _SOURCE_DIRECTORIES = ("src", "lib", "python")
 def differences(job: JobDraft, script: Script | None) -> Iterator[str]:
     """Yield a warning for each difference."""
     workspace = job.options["workspace"]
-    if is_inside(workspace):
-        given = {**job.variables, **job.values["env"]}
-        if names := left_behind(os.environ, _first_variables(), given):
-            yield (
-                f"the job does not get these variables of your shell: {_some(names)};"
-                f" --env {names[0]} passes one on"
-            )
     if not job.options["no_files"] and (results := _ignored_results(job)):
         way = "move it away" if job.is_in_place else "--gitignore leaves it out"
         yield (
@@ -58,24 +42,6 @@ def differences(job: JobDraft, script: Script | None) -> Iterator[str]:
 def _some(names: Sequence[str]) -> str:
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return ", ".join(names[:NAMED_MAX]) + more
-
-
-def left_behind(
-    shell: Mapping[str, str], first: Mapping[str, str], given: Mapping[str, str]
-) -> list[str]:
-    """Return the names of the variables that the person has set, and that the job does not get."""
-    changed = (name for name, value in shell.items() if first.get(name) != value)
-    return sorted(e for e in changed if e not in given and not _OF_SESSIONS.fullmatch(e))
-
-
-def _first_variables() -> dict[str, str]:
-    """The workspace's first process has the variables of the image, the secrets and the site."""
-    try:
-        with open("/proc/1/environ", "rb") as file:
-            pairs = os.fsdecode(file.read()).split("\0")
-    except OSError:
-        return {}
-    return dict(each.partition("=")[::2] for each in pairs)
 
 
 def _ignored_results(job: JobDraft) -> list[str]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from hostd.errors import InvalidError
 from hostd.sdk.projects.options import CREDENTIAL_KEYS
 from hostd.sdk.submission.job_options import OPTIONS, Option
-from hostd.sdk.submission.job_script import directives
+from hostd.sdk.submission.job_script import directives, has_sbatch_lines
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -109,7 +109,13 @@ def options_of(
         InvalidError: a line is malformed.
     """
     written = ScriptOptions(_OF_COMMAND)
-    for where, words in directives(script, warn) if script else ():
+    lines = list(directives(script, warn)) if script else []
+    if has_sbatch_lines(script):
+        from hostd.sdk.submission.job_slurm import from_sbatch
+
+        words, wishes = from_sbatch(script, warn)
+        lines, given = [("#SBATCH", words), *lines], {**given, "slurm": wishes}
+    for where, words in lines:
         if others := written.read_line(where, words):
             raise InvalidError(f"{where}: {others[0]!r} is not an option of a job")
     options, places = written.merged(given)

@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Iterator, Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
@@ -121,9 +122,14 @@ def converted_helper(path: str, name: str) -> bytes | None:
     return decode(data, name).replace("\r\n", "\n").encode()
 
 
-def directives(
-    script: Script, warn: Warn, *, reads_sbatch: bool = False
-) -> Iterator[tuple[str, list[str]]]:
+def has_sbatch_lines(script: Script | None) -> bool:
+    """Return whether a script has options for sbatch, which reads them up to the first command."""
+    lines = script.text.split("\n") if script and "#SBATCH" in script.text else []
+    head = takewhile(lambda line: line.strip()[:1] in ("", "#"), lines)
+    return any(line.startswith("#SBATCH") for line in head)
+
+
+def directives(script: Script, warn: Warn) -> Iterator[tuple[str, list[str]]]:
     """Each ``#HOSTD`` line: where it is, for messages, and its words.
 
     Raises:
@@ -136,8 +142,6 @@ def directives(
         if "hostd" in line.lower() and (match := re.match(_DIRECTIVE, line))
     }
     if not found:
-        if not reads_sbatch and any(line.startswith("#SBATCH") for line in lines):
-            warn(f"{script.path} has #SBATCH lines, which are not read without --slurm")
         return
     quoted = _quoted_lines(script, lines[: max(found)])
     for number, text in found.items():

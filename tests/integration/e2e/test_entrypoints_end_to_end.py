@@ -1,4 +1,4 @@
-"""An image's ENTRYPOINT is run on request, and named when it is skipped."""
+"""An image's ENTRYPOINT is run on request or if it wraps a job, and named when it is skipped."""
 
 import pytest
 
@@ -24,16 +24,33 @@ def image(daemon, tmp_path_factory):
     return daemon.hostctl("build", str(folder)).stdout.split()[0]
 
 
-@pytest.mark.parametrize(
-    "words", ["submit --no-files --wait {} --image {} sh -c", "shell {} {} -c"]
-)
 @pytest.mark.parametrize(("option", "printed"), [("", "no"), ("--entrypoint", "yes")])
-def test_the_option_runs_it_and_without_the_option_it_is_named(
-    daemon, image, words, option, printed
-):
-    done = daemon.hostctl(*words.format(option, image).split(), "echo ${THROUGH:-no}")
+def test_a_shell_runs_it_with_the_option_and_else_names_it(daemon, image, option, printed):
+    done = daemon.hostctl("shell", *option.split(), image, "-c", "echo ${THROUGH:-no}")
     assert done.stdout.split()[-1:] == [printed], done.stderr
     assert ("is not run; --entrypoint" in done.stderr) == (not option)
+
+
+@pytest.mark.parametrize(
+    ("last_line", "options", "printed"),
+    [
+        ('exec "$@"', [], "once"),
+        ('exec "$@"', ["--entrypoint"], "once"),
+        ('exec "$@"', ["--env", "HOSTD_ENTRYPOINT=0"], "no"),
+        ('exec echo serving "$@"', [], "no"),
+    ],
+)
+def test_a_job_starts_through_one_that_wraps_its_command(
+    daemon, tmp_path, last_line, options, printed
+):
+    (tmp_path / "begin").write_text(f"#!/bin/sh\nexport THROUGH=${{THROUGH}}once\n{last_line}\n")
+    (tmp_path / "begin").chmod(0o755)
+    steps = 'FROM debian_slim\nCOPY begin /usr/local/bin/\nENTRYPOINT ["begin"]\n'
+    (tmp_path / "Dockerfile").write_text(steps)
+    image = daemon.hostctl("build", str(tmp_path)).stdout.split()[0]
+    submit = ("submit", "--no-files", "--wait", "--image", image, *options)
+    done = daemon.hostctl(*submit, "echo ${THROUGH:-no} | cat")
+    assert done.stdout.split()[-1:] == [printed], done.stderr
 
 
 def test_the_command_may_be_mere_arguments(daemon, image):

@@ -3,6 +3,7 @@
 import pytest
 
 from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
+from hostd.sdk.projects.workspace import ACTIVATING
 from tests.cluster.lab import wait_for
 from tests.support.workspaces import Workspace, created, workspace_lab
 
@@ -56,6 +57,14 @@ def test_a_job_and_its_replay_have_the_workspace_as_it_was_until_its_code_is_ren
     dev.sh(f"test ! -e p/result && hostctl job rerun --code {job}")
     assert output(lab.ada, job)[-1].startswith("second")
     assert dev.sh(f"hostctl job get {job} --to /tmp/got >&2; cat /tmp/got/result") == "firstsecond"
+
+
+def test_a_job_has_the_variables_that_were_exported_in_its_shell(lab, dev):
+    submit = "hostctl -q submit --env KEY=given printenv SEED MODE KEY"
+    job = dev.sh(f"export MODE='a b' KEY=shell CUDA_VISIBLE_DEVICES=3; SEED=7 {submit}")
+    assert output(lab.ada, job) == ["7", "a b", "given"]
+    names = set(lab.ada.ask("GET", f"/jobs/{job}")["env"])
+    assert names - {"HOME", "LANG", *ACTIVATING} == {"SEED", "MODE", "KEY"}
 
 
 def test_job_open_mends_checkpoints_and_code_until_the_code_is_renewed(lab, dev):

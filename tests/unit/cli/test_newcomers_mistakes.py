@@ -14,6 +14,8 @@ from hostd.api.invalid_values import invalid_request
 from hostd.cli.group import run_command_line
 from hostd.control.images.image_titles import title_of
 from hostd.model.jobs import NewJob
+from hostd.sdk.submission.job_arguments import options_of
+from hostd.sdk.submission.job_script import find_script
 
 
 @pytest.fixture
@@ -52,11 +54,12 @@ REFUSED = {
     "job list train": "--name train", "volume list data": "volume ls data", "gpu status": "did you mean list",
     "job origin a.pt": "mean hostctl origin", "job tensorboard x": "mean hostctl tensorboard",
     "queue status": "hostctl job list", "volume put data.csv": "put [OPTIONS] NAME LOCAL",
+    "submit train.py --gpus 1": "--gpus stands after", "-q submit python train.py --time=3d": "--time stands after",
+    "submit torchrun train.py --memory 1G": "--memory stands after",
     "forward x 99999": "expected 1 to 65535", "logs x --rank -1": "expected at least 0",
 }  # fmt: skip
 WARNED = {
-    "train.py --gpus 1": "has no GPU", "python train.py --time=3d": "--time stands after",
-    "torchrun train.py --memory 1G": "--memory stands after", "CUDA_VISIBLE_DEVICES=0 train.py": "--gpus 1",
+    "CUDA_VISIBLE_DEVICES=0 train.py": "--gpus 1",
     "--time 2 train.py": "2h for hours", "--time 12:00 train.py": "12:00:00", "--memory 16 train.py": "16G",
     "--array 10 train.py": "0-9", "--timeout 2h train.py": "--time the work", "bash": "hostctl shell",
     "train.py '>' log": "in quotes", "bash -c python train.py": "only the word python", "gpus=1 train.py": "--gpus 1",
@@ -107,6 +110,26 @@ def test_a_commands_own_options_get_no_warning(hostctl, words):
 def test_commands_as_in_a_shell_run(hostctl, words, command, variables):
     job = json.loads(hostctl(f"submit --dry-run --json {words}")[1])
     assert (job["command"], job["env"]) == (command, variables)
+
+
+def test_a_scripts_own_option_for_gpus_gives_the_job_none(hostctl, tmp_path):
+    (tmp_path / "own.py").write_text("parser.add_argument('--gpus')")
+    status, _, said = hostctl("submit --dry-run torchrun own.py --gpus 1")
+    assert (status, "gives the job no GPU" in said) == (0, True), said
+
+
+@pytest.mark.parametrize(
+    ("text", "tasks"),
+    [
+        ("#!/bin/sh\n# A sweep.\n\n#SBATCH --array=0-3\necho", "0-3"),
+        ("#SBATCH --array=0-3\n#HOSTD --array 0-5\necho", "0-5"),
+        ("cat >next.sh <<END\n#SBATCH --array=0-3\nEND", None),
+    ],
+)
+def test_the_options_for_sbatch_are_obeyed(hostctl, tmp_path, text, tasks):
+    (tmp_path / "job.sh").write_text(text)
+    assert json.loads(hostctl("submit --dry-run --json job.sh")[1])["array"] == tasks
+    assert options_of({}, find_script(["job.sh"]), print)[0]["array"] == tasks
 
 
 def test_help_is_a_command(hostctl):

@@ -1,4 +1,4 @@
-"""hostctl submit --slurm: a script's ``#SBATCH`` lines as options of ``submit``."""
+"""Reads a script's ``#SBATCH`` lines as options of ``submit``."""
 
 from __future__ import annotations
 
