@@ -22,7 +22,6 @@ from hostd.model.conflicts import files_text
 from hostd.model.saves import SaveState
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.saving.pending import PendingSaves
-from hostd.store.files.attempt_files import KEPT_DAYS
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
 REPLACED_NOTICES_MAX: Final = 10
@@ -188,7 +187,6 @@ class AttemptSaves:
                 self._say(
                     f"this attempt has replaced or deleted {self._named(paths)}; hostctl job get"
                     f" {job.task_id(row.position)} --attempt {number} fetches the earlier files"
-                    f" for up to {KEPT_DAYS} days"
                 )
 
     async def _replaced_in(self, earlier: ImageId | None, present: ImageId | None) -> list[bytes]:
