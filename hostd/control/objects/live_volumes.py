@@ -15,7 +15,6 @@ from hostd.control.objects.volume_users import VolumeUsers
 from hostd.errors import ConflictError, Error, InvalidError
 from hostd.ids import HostId
 from hostd.log import get_logger
-from hostd.model.conflicts import KEPT_DAYS
 from hostd.model.live_volumes import (
     NFS,
     NFS_LIMITS,
@@ -215,6 +214,5 @@ def _loss_of(row: LiveRow) -> str:
     return (
         f"it went on from a copy that was {age_text(row)} old ({saved_at:%Y-%m-%d %H:%M:%S} UTC);"
         f" later changes are on host {row.host_name or row.host_id} alone, which keeps"
-        f" {LIVE_VOLUMES}/{row.directory_name} in its data directory for {KEPT_DAYS} days after"
-        " its return"
+        f" {LIVE_VOLUMES}/{row.directory_name} in its data directory until an admin deletes it"
     )

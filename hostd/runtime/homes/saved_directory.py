@@ -21,7 +21,6 @@ from hostd.fs.saving.restoring import restore_tree
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.versions.patching import tree_with_pieces
 from hostd.ids import Digest, ImageId, now_us
-from hostd.model.conflicts import KEPT_US
 from hostd.runtime.finishing import finish_in_thread
 
 LOCATE_S: Final = 600.0
@@ -29,7 +28,7 @@ LOCATE_S: Final = 600.0
 CHECK_EVERY_S: Final = scaled(3_600.0)
 """While blobs are being deleted on the host, a directory's are checked so often."""
 ORPHAN_KEPT_S: Final = 86_400
-"""A directory is kept so long after the state has let go; with unsaved files, for ``KEPT_US``."""
+"""A directory is kept so long after the state has let go. One with unsaved files stays."""
 
 Locate = Callable[[Collection[Digest]], Coroutine[Any, Any, set[Digest]]]
 
@@ -90,8 +89,8 @@ class SavedDirectory:
     def has_expired(self) -> bool:
         """Return whether an orphaned directory may be deleted."""
         status = self.orphan_mark.stat()
-        kept_s = KEPT_US / 1e6 if status.st_size else ORPHAN_KEPT_S
-        return retention_time_us(now_us()) / 1e6 - status.st_mtime > kept_s
+        age_s = retention_time_us(now_us()) / 1e6 - status.st_mtime
+        return not status.st_size and age_s > ORPHAN_KEPT_S
 
     async def restore(self, fs: FileSystem, images: ImageStore, copy: ImageId) -> None:
         """Create the directory from a copy that may lie on other hosts.

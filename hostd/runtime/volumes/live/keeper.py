@@ -106,7 +106,7 @@ class LiveKeeper:
             self._start(f"saving {volume.name}", volume.save_if_due)
 
     async def _let_go(self, volume: HostedVolume, row: LiveRow | None) -> None:
-        """Delete a directory that is not needed. One with unsaved files is kept for a while."""
+        """Delete a directory that is not needed. One with unsaved files stays for an admin."""
         directory = volume.directory
         self._parts.pending.note_saved(volume.name)
         if not self._is_here(volume, row) and directory.unsaved_mark.exists():
