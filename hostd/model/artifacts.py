@@ -8,13 +8,16 @@ from msgspec import Meta
 
 from hostd.model.base import DigestText, Record, Reply
 
+_Path = Annotated[str, Meta(max_length=4 * 4_096)]
+"""Any path of Linux fits, even if each byte is written as its code."""
+
 
 class NewArtifacts(Record, frozen=True, kw_only=True):
     """From a container: uploaded files of the inputs that it is about to answer."""
 
     inputs: Annotated[list[str], Meta(min_length=1, max_length=1_000)]
     """Ids; several of a batch."""
-    files: Annotated[dict[Annotated[str, Meta(max_length=512)], DigestText], Meta(max_length=1_000)]
+    files: Annotated[dict[_Path, DigestText], Meta(max_length=1_000)]
     """By relative path."""
 
 

@@ -73,9 +73,9 @@ class Loop:
     async def in_thread(self, function, *args):
         """Let other tasks run while it blocks. A late cancel must not keep an input unanswered."""
         try:
-            await self._loop.run_in_executor(None, function, *args)
+            return await self._loop.run_in_executor(None, function, *args)
         except asyncio.CancelledError:
-            pass
+            return None
 
     async def pause(self, token):
         """After a value: let other tasks run and a cancel get through, and wait while paused."""

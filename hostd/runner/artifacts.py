@@ -33,11 +33,17 @@ class OutputDirectory:
         return self._changed_ns() != self._unused_ns
 
     def attach(self, input_ids, is_shared=False):
-        """Move its files to the calls of these inputs; when shared, those of the input's folder."""
+        """Move its files to the calls of these inputs; when shared, those of the input's folder.
+
+        Returns None, or the reason why some are not kept.
+        """
         try:
             from hostd.sdk.artifacts import attach
 
             ids = [str(each, "utf-8") for each in input_ids]
             attach(self._path.decode(), ids, is_shared=is_shared)
-        except Exception as error:  # The result may have taken hours, and is still good.
-            print("hostd: the files in $HOSTD_OUTPUT were not kept: %s" % error, file=sys.stderr)
+        except Exception as error:
+            problem = "files in $HOSTD_OUTPUT were not kept: %s" % error
+            print("hostd: " + problem, file=sys.stderr)
+            return problem
+        return None

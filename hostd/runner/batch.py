@@ -8,7 +8,7 @@ from time import monotonic_ns
 
 from hostd.runner import values, wire
 from hostd.runner.cancel import cancellation
-from hostd.runner.serve import admit, failed, timings
+from hostd.runner.serve import admit, answer_after, failed, timings
 
 
 class Batches:
@@ -59,7 +59,8 @@ class Batches:
             ran = monotonic_ns()
             answers = [runner.raised(tokens[0], error)] * len(tokens)
         if runner.output.is_used():
-            runner.output.attach(input_ids)
+            problem = runner.output.attach(input_ids)
+            answers = [answer_after(problem, *each) for each in answers]
         for token, (kind, fields) in zip(tokens, answers):
             runner.send(kind, token, (timings(begun, loaded, ran), *fields))
 

@@ -16,7 +16,7 @@ from time import monotonic_ns, sleep
 from hostd.runner import context, values, wire
 from hostd.runner.cancel import PAUSE_S, cancellation, is_cancellation
 from hostd.runner.load import needs_loop
-from hostd.runner.serve import admit, failed, flush, timings
+from hostd.runner.serve import admit, answer_after, failed, flush, timings
 
 END_WAIT_S = 2.0
 """For interrupted inputs to end when the container does."""
@@ -128,9 +128,10 @@ class Parallel:
             _let_strike()
         if runner.output.is_used():
             if str(method, "utf-8") in self._async:
-                await self._loop.in_thread(runner.output.attach, [input_id], True)
+                problem = await self._loop.in_thread(runner.output.attach, [input_id], True)
             else:
-                runner.output.attach([input_id], True)
+                problem = runner.output.attach([input_id], True)
+            kind, fields = answer_after(problem, kind, fields)
         self._send(kind, token, (timings(begun, loaded, ran), *fields))
 
     def _raised(self, token, method, error):

@@ -231,7 +231,7 @@ class Runner:
         finally:
             context.call_id = context.input_id = None
         if self.output.is_used():
-            self.output.attach([input_id])
+            kind, fields = answer_after(self.output.attach([input_id]), kind, fields)
         self.send(kind, token, (timings(begun, loaded, ran), *fields))
 
     def send(self, kind, token, fields):
@@ -323,6 +323,13 @@ def admit():
     if context.is_retiring and context.has_begun:
         raise values.PayloadError(wire.DECLINED, "")
     context.has_begun = True
+
+
+def answer_after(problem, kind, fields):
+    """Return an input's answer, which is no success if some of its artifacts were not kept."""
+    if problem is None or kind not in (wire.OK, wire.END):
+        return kind, fields
+    return failed("invalid", problem, "")
 
 
 def failed(code, text, hint):

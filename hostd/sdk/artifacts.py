@@ -6,10 +6,9 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import islice
 from urllib.parse import quote
 
-from hostd.errors import ConfigError, InvalidError, ResourceExhaustedError
+from hostd.errors import ConfigError, Error, InvalidError
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.output import PlainOutput
@@ -19,8 +18,8 @@ from hostd.sdk.twin import both, both_iterate
 from hostd.sdk.upload import Contents
 from hostd.shared.file_names import spell
 
-FILES_MAX = 1_000
-"""Of one input; the same figure as in hostd/model."""
+FILES_AT_ONCE = 1_000
+"""Of one request; the same figure as in hostd/model."""
 
 
 class Artifact:
@@ -57,11 +56,20 @@ class Artifact:
 
 
 def attach(directory: str, input_ids: list[str], *, is_shared: bool) -> None:
-    """Upload the files of inputs, and remove them whatever happens; for the runner."""
+    """Upload the files of inputs, and remove them whatever happens; for the runner.
+
+    Raises:
+        Error: some files are not kept. One such file does not keep the others from being uploaded.
+    """
     own = os.path.join(directory, input_ids[0]) if is_shared else directory
     try:
-        if paths := list(islice(_files(own), FILES_MAX + 1)):
-            _upload(own, paths, input_ids)
+        problems: list[str] = []
+        paths = list(_files(own, problems)) if os.path.isdir(own) else []
+        for start in range(0, len(paths), FILES_AT_ONCE):
+            _upload(own, paths[start : start + FILES_AT_ONCE], input_ids, problems)
+        if problems:
+            more = f", and {len(problems) - 1:,} more" if len(problems) > 1 else ""
+            raise InvalidError(f"{problems[0]}{more}; all other files are kept")
     finally:
         if is_shared:
             shutil.rmtree(own, ignore_errors=True)
@@ -69,9 +77,13 @@ def attach(directory: str, input_ids: list[str], *, is_shared: bool) -> None:
             _empty(own)
 
 
-def _files(directory: str) -> Iterator[str]:
+def _files(directory: str, problems: list[str]) -> Iterator[str]:
     """Regular files only: links are not followed, and a pipe would never end."""
-    for found in walk(Found(directory), unreadable=lambda *_: None):
+
+    def unreadable(found: Found, error: OSError) -> None:
+        problems.append(f"{found.local!r:.200} cannot be read ({error.strerror})")
+
+    for found in walk(Found(directory), unreadable=unreadable):
         if found.is_link:
             continue
         if found.is_directory():
@@ -80,13 +92,24 @@ def _files(directory: str) -> Iterator[str]:
             yield found.local
 
 
-def _upload(directory: str, paths: list[str], input_ids: list[str]) -> None:
+def _printable(path: str) -> str:
+    """Return a path in which characters such as a line break are written as the codes of bytes."""
+    return "".join(
+        each if each.isprintable() else "".join(f"\\x{byte:02x}" for byte in each.encode())
+        for each in spell(path)
+    )
+
+
+def _upload(directory: str, paths: list[str], input_ids: list[str], problems: list[str]) -> None:
     if "HOSTD_TOKEN" not in os.environ:
         raise InvalidError("a function with restrict_modal_access cannot upload")
-    if len(paths) > FILES_MAX:
-        raise ResourceExhaustedError(f"an input may leave {FILES_MAX}; more belong in a Volume")
-    client, contents = Client.shared(), Contents()
-    files = {spell(os.path.relpath(path, directory)): contents.add_file(path) for path in paths}
+    client, contents, files = Client.shared(), Contents(), {}
+    for path in paths:
+        name = _printable(os.path.relpath(path, directory))
+        try:
+            files[name] = contents.add_file(path)
+        except (Error, OSError) as error:
+            problems.append(f"{name!r:.200} cannot be read ({error})")
     contents.upload(client, PlainOutput())
     ask(client, "POST", "/api/v1/artifacts", {"inputs": input_ids, "files": files})
 
