@@ -39,6 +39,7 @@ class Scheduling:
             state.cluster,
             clock,
             report_here=host.reporter.report,
+            is_paused=lambda: state.store.policy.is_paused,
         )
 
         async def newest(volume_id: str) -> ImageId | None:

@@ -38,6 +38,10 @@ PROGRESS_EVERY_S = 10.0
 RESTART_S = 300.0
 LOOK_EVERY_S = 0.2
 NAMED_MAX = 5
+PAUSED_HINT = (
+    "hint: the queue, schedules, pools, notifications and backups are paused; unless this copy is"
+    " only for practice, run hostctl backup resume"
+)
 
 Ask = Callable[[str, str], Any]
 """Asks the daemon of this machine: method and path."""
@@ -57,7 +61,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     only("--rest", action="store_true", help="send what the running cluster lacks to its hosts")
     add("--allow-missing", action="store_true", help="although some content is absent or damaged")
     add("--discard-state", action="store_true", help="although this host is not empty")
-    add("--without-cloud", action="store_true", help="leave out the pools' credentials: a drill")
+    add("--without-cloud", action="store_true", help="leave out the pools' credentials")
 
 
 def restore(config: Config, options: argparse.Namespace, ask: Ask) -> int:
@@ -95,6 +99,7 @@ def _from_file(config: Config, options: argparse.Namespace, ask: Ask) -> None:
             os.fsync(target.fileno())
         _take(config, {}, options, ask)
     print("hint: hostctl cluster check names the content and the keys that are missing")
+    print(PAUSED_HINT)
 
 
 async def _from_repository(config: Config, options: argparse.Namespace, ask: Ask) -> None:
@@ -138,10 +143,8 @@ async def _from_repository(config: Config, options: argparse.Namespace, ask: Ask
             )
             _refuse(problems, options)
             _take(config, keys, options, ask)
-    print(
-        "hint: this is the only host; hostctl host token lets others join, with empty disks\n"
-        "hint: backups are paused until hostctl backup resume"
-    )
+    print("hint: this is the only host; hostctl host token lets others join, with empty disks")
+    print(PAUSED_HINT)
     if options.partial:
         print(
             "hint: files are missing until the other hosts have joined and you have run:"

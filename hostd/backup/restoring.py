@@ -17,6 +17,7 @@ import msgspec
 
 from hostd.backup.keys import FILES
 from hostd.backup.partial_restore import first_part
+from hostd.backup.pause import set_paused
 from hostd.backup.repository import Backup, Blob, Manifest, Repository, for_each
 from hostd.clock import Clock
 from hostd.errors import BlobCorruptError, BlobError, ConflictError, InvalidError, NotFoundError
@@ -213,12 +214,21 @@ def _put_keys_aside(data_dir: Path) -> None:
             (data_dir / name).rename(aside / name)
 
 
-async def finish_restore(store: Store, data_dir: Path, host_id: HostId, clock: Clock) -> None:
-    """After a restore: remove the lost hosts, so that no work waits for them, and pause backups.
+async def finish_restore(
+    store: Store, data_dir: Path, host_id: HostId, clock: Clock, *, is_new: bool = False
+) -> None:
+    """After a restore: remove the lost hosts, so that no work waits for them, and pause the lab.
 
     It goes through the log, so that hosts which join later learn it.
+
+    Args:
+        is_new: this start has taken a staged state. That of ``hostctl backup restore`` comes
+            without the mark ``RESTORED``, and is only paused.
     """
-    if not (data_dir / RESTORED).exists():
+    is_marked = (data_dir / RESTORED).exists()
+    if is_new or is_marked:
+        await set_paused(store, clock, is_paused=True)
+    if not is_marked:
         return
     now_us, reason = clock.wall_us(), RESTORED_REASON
     for row in await store.hosts.all():

@@ -117,6 +117,8 @@ def set_plan(
         )
     if "passphrase" in wanted and len(wanted["passphrase"]) < PASSPHRASE_MIN:
         raise InvalidError(f"a passphrase has at least {PASSPHRASE_MIN} characters")
+    if wanted == {"destination": None, "endpoint": "", "keep": None}:  # That request resumes.
+        raise click.UsageError("give a destination, or an option to change")
     _print_plan(settings, settings.client().request("PATCH", BACKUPS, wanted, timeout=TIMEOUT_S))
     if "passphrase" in wanted:
         _advise(settings, "keep the passphrase outside of the lab: no restore works without it")
@@ -125,11 +127,17 @@ def set_plan(
 @command.command("resume")
 @click.pass_obj
 def resume_backups(settings: Settings) -> None:
-    """Resume backups after a restore has paused them.
+    """Make a restored lab the real one, and resume all that the restore has paused.
 
-    This lab takes their destination over: any other copy of the lab cannot write there any more.
+    Its queue, functions and schedules run again, and it sends notifications. Its pools terminate
+    the instances of the lost lab. It takes the destination of backups over: any other copy of the
+    lab cannot write there any more. Never run this on a copy that is only for practice.
     """
-    _print_plan(settings, settings.client().request("PATCH", BACKUPS, {}, timeout=TIMEOUT_S))
+    status = settings.client().request("PATCH", BACKUPS, {}, timeout=TIMEOUT_S)
+    if status["plan"] is None:
+        print_record(settings, {"id": "lab", **status}, [("resumed", "no backups are set up")])
+    else:
+        _print_plan(settings, status)
 
 
 @command.command("list")
@@ -268,7 +276,8 @@ def restore_backup(settings: Settings, file: Path) -> None:
     """Use a copy of the state instead of the present one; hostd starts again with it.
 
     This host must be the only one in its cluster. Other hosts must leave first (hostd leave) and
-    join again afterwards. The present state is kept beside the new one.
+    join again afterwards. The present state is kept beside the new one. The lab is then paused
+    until hostctl backup resume.
     """
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm("Replace the state of the whole cluster?", abort=True, err=True)

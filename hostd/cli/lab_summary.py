@@ -33,6 +33,9 @@ def summary(api: API) -> tuple[dict[str, Any], Lines]:
 
     fields: dict[str, Any] = {}
     lines: Lines = []
+    if (policy := optional(routes.show_policy())) is not None and policy["is_paused"]:
+        fields["is_paused"] = True
+        lines.append(("paused", "since a restore, until an admin runs hostctl backup resume"))
     if (gpus := optional(routes.list_gpus())) is not None:
         fields["gpus"] = {"total": len(gpus["items"]), "free": sum(map(_is_free, gpus["items"]))}
         lines.append(("GPUs", _gpus(gpus["items"])))

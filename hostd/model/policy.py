@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from hostd.model.base import Record, Reply
 
+RESUME = "hostctl backup resume"
+"""The command that ends the pause after a restore."""
+
 
 class Policy(Reply, frozen=True, kw_only=True):
     """All but ``slurm`` are on in a new cluster, and off in one that is older than the switch."""
@@ -16,6 +19,8 @@ class Policy(Reply, frozen=True, kw_only=True):
     """The Unix users of the hosts may use Slurm's commands."""
     function_preemption: bool = False
     """While ``preemption`` is on, it also applies to the containers of functions."""
+    is_paused: bool = False
+    """The lab was restored, and starts no work until an admin resumes it."""
 
 
 class PolicyChange(Record, frozen=True, kw_only=True):

@@ -262,7 +262,8 @@ class Cluster:
             return
         if self._store.epoch:
             plan = (await self._store.backups.read())[0].plan
-            self.may_be_practice = plan is not None and plan.is_paused
+            is_plan_paused = plan is not None and plan.is_paused
+            self.may_be_practice = is_plan_paused or self._store.policy.is_paused
         rows = await self._store.hosts.all(removed=True)
         self._applied = applied
         self._removed = {row.id for row in rows if row.state == "removed"}

@@ -17,6 +17,7 @@ from hostd.model.allocations import ExitedAttempt
 from hostd.model.disk import headroom_of
 from hostd.model.gangs import HOST_NETWORK, RDMA
 from hostd.model.hosts import MEMORY_SHARE, shareable_beside
+from hostd.model.policy import RESUME
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
 from hostd.scheduler.ledger import HandUse, Host
 from hostd.scheduler.loop import Allocator
@@ -65,7 +66,9 @@ class HostMonitor:
         clock: Clock,
         *,
         report_here: Callable[[int], HostReport],
+        is_paused: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_paused = is_paused
         self._allocator = allocator
         self._cluster = cluster
         self._clock = clock
@@ -270,6 +273,8 @@ class HostMonitor:
         closed = _CLOSED.get(row.state, "") if row is not None else ""
         if closed and row is not None and row.reason:
             closed += f" ({row.reason})"
+        if self._is_paused():
+            closed = closed or f"paused since a restore, until an admin runs {RESUME}"
         has_unsent_files = report is not None and _is_filled_by_unsent(report)
         host = Host(
             id=host_id,

@@ -55,6 +55,10 @@ def ask(host, method, path, body=None):
     return host.client().request(method, f"/api/v1{path}", body, timeout=60)
 
 
+def backups(host):
+    return ask(host, "GET", "/backups")["items"]
+
+
 def put(client, data):
     volume = hostd.Volume.from_name("v", create_if_missing=True, client=client)
     with volume.batch_upload(force=True) as upload:
@@ -161,6 +165,8 @@ def test_lab_comes_back_when_every_disk_is_destroyed(tmp_path):
         second.start()  # As after install.sh.
         lab.hostd(second, "restore", str(place), f"--passphrase-file={passphrase}")
         assert len(ask(second, "GET", "/hosts")["items"]) == 1
+        assert "paused since a restore" in hostctl(second, "cluster", "check")
+        hostctl(second, "backup", "resume")
         wait_for("the job that ran starts again", lambda: running.pids)
         running.finish(second)
         lab.join(first)
@@ -191,8 +197,8 @@ def test_lab_comes_back_when_every_disk_is_destroyed(tmp_path):
         assert "ada" in done.stdout, done.stderr
 
         checks = {each["id"]: each for each in ask(first, "GET", "/cluster/check?fresh=1")["items"]}
-        assert (checks["content"]["status"], checks["backup"]["status"]) == ("ok", "warn")
-        hostctl(second, "backup", "resume")
+        assert checks["content"]["status"] == "ok"
+        wait_for("the backup after the restore", lambda: len(backups(first)) == 2, deadline_s=300)
         again = json.loads(hostctl(first, "--json", "backup", "create", timeout_s=300))
         assert again["added_bytes"] < len(BIG) < made["added_bytes"]
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import contextmanager
 
 from tests.daemon_process import ROOT, DaemonProcess
 
@@ -14,10 +15,24 @@ def back_up(daemon, top, name):
         assert done.returncode == 0, done.stderr
 
 
-def restored(top, name):
+def restored_copy(top, name):
+    """Return the daemon of a restored lab, which is paused."""
     data = top / f"from-{name}"
     places = ["--config", os.devnull, "--data-dir", data, "--run-dir", "/run/hostd-none"]
     command = [sys.executable, "-m", "hostd.daemon", "restore", top / name, *places]
     command += ["--passphrase-file", top / "passphrase"]
     subprocess.run(command, cwd=ROOT, env={}, check=True, timeout=600, capture_output=True)
     return DaemonProcess(data)
+
+
+@contextmanager
+def restored(top, name):
+    """Run a restored lab that is resumed. It finds no destination, and leaves the backups alone."""
+    with restored_copy(top, name) as daemon:
+        away = (top / name).rename(top / f"{name}.away")
+        try:
+            done = daemon.hostctl("backup", "resume")
+        finally:
+            away.rename(top / name)
+        assert "the lab is resumed, but its backups stay paused" in done.stderr, done.stderr
+        yield daemon

@@ -16,6 +16,7 @@ from hostd.api.forwarding import Forwarder, outlast_lead
 from hostd.api.route import reply_list, route
 from hostd.api.routes.events import add_to_event, note_change
 from hostd.api.shared_views import shared_view
+from hostd.backup.pause import pause_findings
 from hostd.clock import Clock
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.config import Config
@@ -126,6 +127,7 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
         )
         found += condition_findings(cluster)
         found += await settings.findings()
+        found += pause_findings(store)
         found.append(finding(await backups.show(), clock.wall_us()))
         return [*found, *await bucket.findings(), *await cloud_pools.findings()]
 

@@ -19,10 +19,11 @@ from hostd.cloud.providers.credentials import CredentialFiles
 from hostd.cloud.providers.provider import Account, CloudError
 from hostd.cloud.providers.providers import open_provider
 from hostd.config import Config
-from hostd.errors import Error, PermissionDeniedError
+from hostd.errors import ConflictError, Error, PermissionDeniedError
 from hostd.ids import HostId
 from hostd.log import get_logger
 from hostd.model.cloud_setup import Credentials
+from hostd.model.policy import RESUME
 from hostd.peer import Cluster
 from hostd.store import Store
 
@@ -129,12 +130,19 @@ class CloudCredentials:
             hint=f"give them again: hostctl cloud set {pool.name} --credentials",
         )
 
+    def refuse_while_paused(self) -> None:
+        """Keep a copy for practice from the clouds, where all belongs to the real lab."""
+        if self.store.policy.is_paused:
+            raise ConflictError("all pools are paused since a restore", hint=RESUME)
+
     async def provider_of(self, pool: Pool) -> Account:
         """The pool's cloud; the caller closes it.
 
         Raises:
             CloudError: its credentials are not found.
+            ConflictError: the lab is paused.
         """
+        self.refuse_while_paused()
         credentials = await self.credentials_of(pool)
         trust = await self.cluster.found()
         return await open_provider(pool, trust.cluster_id, credentials, self.clock)

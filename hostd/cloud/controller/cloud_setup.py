@@ -167,6 +167,7 @@ class PoolEditor:
 
     async def _open(self, pool: Pool, credentials: Credentials) -> Account:
         """A host that is alone has no cluster id, and opens no port for a refused pool."""
+        self.cloud_credentials.refuse_while_paused()
         trust = self.cluster.trust
         cluster = trust.cluster_id if trust else new_id("cl")
         return await open_provider(pool, cluster, credentials, self.clock)

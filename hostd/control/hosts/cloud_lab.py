@@ -8,6 +8,7 @@ import os
 from dataclasses import dataclass, field
 
 from hostd.allocations.single_attempts import SingleAttempts
+from hostd.backup.pause import wait_resumed
 from hostd.clock import Clock
 from hostd.cloud.bootstrap.boot import Boot
 from hostd.cloud.controller.cloud_access import CloudCredentials
@@ -60,6 +61,7 @@ async def keep_cloud(leading: Leading) -> None:
     lab = controller.parts.lab
     assert isinstance(lab, LeaderLab)
     try:
+        await wait_resumed(lab.store)
         await controller.run()
     finally:
         if leading.current is controller:

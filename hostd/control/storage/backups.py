@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from hostd.backup.keys import PassphraseKey
+from hostd.backup.pause import pause_findings, set_paused
 from hostd.backup.places import BUCKET, open_place
 from hostd.backup.repository import Repository, Writer, for_each
 from hostd.backup.restoring import named
@@ -111,10 +112,26 @@ class Backups:
     async def set_plan(self, wanted: BackupSettings, owner: str) -> None:
         """Change the plan. A new destination is tried from this host first."""
         async with self._planning:
-            await self._set_plan(wanted, owner)
+            await self.store.barrier()
+            if wanted == BackupSettings() and self.store.policy.is_paused:
+                await self._resume_lab(owner)
+            else:
+                await self._set_plan(wanted, owner)
+
+    async def _resume_lab(self, owner: str) -> None:
+        """End the pause after a restore. Work does not wait for the destination of backups."""
+        await set_paused(self.store, self.clock, is_paused=False, by=owner)
+        if (await self.show()).plan is None:
+            return
+        try:
+            await self._set_plan(BackupSettings(), owner)
+        except Error as error:
+            raise ConflictError(
+                f"the lab is resumed, but its backups stay paused: {error.text}",
+                hint=f"run this again when their destination works, or {_SET}",
+            ) from error
 
     async def _set_plan(self, wanted: BackupSettings, owner: str) -> None:
-        await self.store.barrier()
         status, sealed = await self.store.backups.read()
         plan = self._changed(status.plan, wanted, owner)
         old = None
@@ -388,6 +405,7 @@ class Backups:
         if self.cluster.is_guest:
             return []
         found, status = await self.content_check.for_doctor(), await self.show()
+        found = [*found, *pause_findings(self.store)]
         return [*found, finding(status, self.clock.wall_us())] if status.plan else found
 
 

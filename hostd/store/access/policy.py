@@ -15,8 +15,8 @@ CREATE TABLE policy (
     slurm       INTEGER NOT NULL
 ) STRICT;
 """
-FUNCTION_PREEMPTION = "function_preemption"
-"""This switch is a row of ``lab_settings``."""
+FUNCTION_PREEMPTION, PAUSED = "function_preemption", "paused_since_restore"
+"""These switches are rows of ``lab_settings``."""
 
 
 class SetPolicy(Change, frozen=True, kw_only=True):
@@ -30,13 +30,14 @@ class SetPolicy(Change, frozen=True, kw_only=True):
 def policy_of(db: sqlite3.Connection) -> Policy:
     """The policy of an open state database."""
     row = db.execute("SELECT ownership, preemption, slurm FROM policy").fetchone() or (0, 0, 0)
-    query = "SELECT value FROM lab_settings WHERE key = ?"
-    functions = db.execute(query, (FUNCTION_PREEMPTION,)).fetchone()
+    query = "SELECT key FROM lab_settings WHERE key IN (?, ?) AND value = 'on'"
+    switches = {key for (key,) in db.execute(query, (FUNCTION_PREEMPTION, PAUSED))}
     return Policy(
         ownership=bool(row[0]),
         preemption=bool(row[1]),
         slurm=bool(row[2]),
-        function_preemption=functions is not None and functions[0] == "on",
+        function_preemption=FUNCTION_PREEMPTION in switches,
+        is_paused=PAUSED in switches,
     )
 
 
