@@ -61,6 +61,7 @@ from hostd.control.jobs.job_updates import JobUpdates
 from hostd.control.jobs.job_views import JobViews
 from hostd.control.jobs.job_workspaces import JobWorkspaces
 from hostd.control.jobs.jobs import Jobs
+from hostd.control.jobs.purge_previews import PurgePreviews
 from hostd.control.notify.callbacks import Callbacks
 from hostd.control.notify.notifier import Notifier
 from hostd.control.notify.webhook import Webhooks
@@ -574,6 +575,9 @@ class Control:
         storage = content.storage
         self.attempt_release = AttemptRelease(
             store, clock, state.history, content.fs, storage.local, storage.keeper, storage.holders
+        )
+        self.purge_previews = PurgePreviews(
+            store, clock, content.images, storage.inventory, work.jobs
         )
         self.upload_quotas = UploadQuotas(store, self.storage_accounts, host.volumes)
         self.upload_admission = UploadAdmission(

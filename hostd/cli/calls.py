@@ -1,4 +1,4 @@
-"""hostctl calls: list, show, cancel, retry; their inputs, graphs and artifacts."""
+"""hostctl calls: list, show, cancel, retry, purge; their inputs, graphs and artifacts."""
 
 from __future__ import annotations
 
@@ -11,10 +11,18 @@ import click
 from hostd.cli.access.sharing import add_sharing
 from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
+from hostd.cli.jobs.purge_preview import confirm_selection
 from hostd.cli.output import Columns, print_list, print_record, print_warning
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, duration, moment, size
+from hostd.shared.units import DAY
 
+PURGED_COLUMNS: Columns = (
+    ("CALL", lambda item: item["id"]),
+    ("FUNCTION", lambda item: item["function"] or "-"),
+    ("ENDED", lambda item: moment(item["ended_at_us"])[:16]),
+    (">SIZE", lambda item: size(item["size_bytes"])),
+)
 LIMIT_DEFAULT = 50
 STATES = ("queued", "running", "succeeded", "failed", "cancelled")
 
@@ -208,6 +216,54 @@ def retry(settings: Settings, call: str) -> None:
 
     record = settings.api.call(routes.retry_call(call))
     print_record(settings, record, [("retried", record["id"]), ("inputs", f"{record['inputs']:,}")])
+
+
+@command.command("purge")
+@click.argument("calls", nargs=-1, metavar="[CALL]...")
+@click.option(
+    "--older-than",
+    type=Duration(DAY, most=36_500, is_positive=True),
+    help="Select your calls that have ended at least so long ago: days, or 12h, 6w, 1y.",
+)
+@click.option("--user", metavar="NAME", default="", help="Of this user, not your own.")
+@click.option("--dry-run", is_flag=True, help="Only list the calls, with their sizes.")
+@click.pass_obj
+def purge(
+    settings: Settings, calls: tuple[str, ...], older_than: float | None, user: str, dry_run: bool
+) -> None:
+    """Delete the results and artifacts of calls that have ended. That cannot be undone.
+
+    It lists the calls and asks first; in a script, give --yes.
+    """
+    from hostd.sdk.api import routes
+
+    if not (calls or older_than or dry_run):
+        raise click.UsageError("name the calls, or give --older-than")
+
+    def ask(*, is_dry: bool) -> tuple[Mapping[str, Any], str]:
+        older_than_s = (older_than or 0) * DAY
+        found = settings.api.call(
+            routes.purge_calls(
+                body={
+                    "calls": list(calls),
+                    "older_than_s": older_than_s,
+                    "owner": user,
+                    "dry_run": is_dry,
+                }
+            )
+        )
+        count = f"{found['total']:,} call{'s' * (found['total'] != 1)}"
+        return found, f"{size(found['size_bytes'])} of {count}"
+
+    if dry_run or not settings.yes:
+        found, what = ask(is_dry=True)
+        print_list(settings, found, PURGED_COLUMNS)
+        if dry_run or not found["total"]:
+            click.echo(f"a purge would delete {what}", err=True)
+            return
+        confirm_selection(settings, what)
+    found, what = ask(is_dry=False)
+    print_record(settings, {"id": "calls", **found}, [("purged", what)])
 
 
 add_sharing(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 import sys
 from collections.abc import Callable, Sequence
@@ -10,24 +11,26 @@ from typing import Any, TypeVar
 
 import click
 
+from hostd.cli.amounts import Duration, Size
 from hostd.cli.colleagues import confirm_change, confirmed_job, own_name
 from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
 from hostd.cli.jobs import compare, job_open, job_provenance, job_view, share
 from hostd.cli.jobs.job_get import get
+from hostd.cli.jobs.purge_preview import confirm_selection, counted_jobs, print_preview
 from hostd.cli.jobs.scores import score_columns, scores_of, with_scores
 from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
 from hostd.sdk.api import routes
-from hostd.sdk.api.replies import JobDetails, JobProvenance
+from hostd.sdk.api.replies import JobDetails, JobProvenance, PurgePreview
 from hostd.sdk.api.request import Call
 from hostd.sdk.submission import job_update
 from hostd.sdk.submission.job_options import PRIORITY_MAX
 from hostd.sdk.waiting import finish
 from hostd.shared.names import is_colleagues, meanings, owner_note
-from hostd.shared.units import spell_limit
+from hostd.shared.units import DAY, spell_limit
 
 Changed = TypeVar("Changed", JobDetails, JobProvenance)
 
@@ -35,6 +38,11 @@ LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
 STATES = ("queued", "held", "running", "succeeded", "failed", "cancelled")
 NAMED_MAX = 20
 """Jobs that the refusal of a name lists."""
+_PURGED = {
+    "all": "{} with all files and logs",
+    "files": "the files of {}",
+    "earlier_attempts": "the earlier attempts' files of {}",
+}
 _JOBS = click.argument("jobs", nargs=-1, required=True, metavar="JOB...")
 
 
@@ -333,7 +341,26 @@ def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> in
 
 
 @command.command("purge")
-@_JOBS
+@click.argument("jobs", nargs=-1, metavar="[JOB]...")
+@click.option(
+    "--older-than",
+    type=Duration(DAY, most=36_500, is_positive=True),
+    help="Select the jobs that have ended at least so long ago: days, or 12h, 6w, 1y.",
+)
+@click.option(
+    "--larger-than",
+    type=Size(1),
+    help="Select the jobs that have at least this size, such as 10GiB.",
+)
+@click.option(
+    "--state",
+    "states",
+    type=click.Choice(STATES[3:]),
+    multiple=True,
+    help="Select the jobs that have ended in this state; repeatable.",
+)
+@click.option("--user", metavar="NAME", help="Select among this user's jobs, not your own.")
+@click.option("--dry-run", is_flag=True, help="Only list the jobs, and what purging would free.")
 @click.option(
     "--earlier-attempts",
     is_flag=True,
@@ -342,22 +369,41 @@ def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> in
 @click.option("--files", is_flag=True, help="Delete only the files; numbers and logs stay.")
 @click.pass_obj
 def purge(
-    settings: Settings, jobs: tuple[str, ...], earlier_attempts: bool, files: bool = False
+    settings: Settings,
+    /,
+    jobs: Sequence[str],
+    earlier_attempts: bool,
+    files: bool = False,
+    dry_run: bool = False,
+    **conditions: Any,
 ) -> int:
     """Delete jobs that have ended, with their files and logs. That cannot be undone.
+
+    Name the jobs, or select among your own by age, size and state. A selection leaves out kept
+    jobs. It shows what it would free and asks first; in a script, give --yes.
 
     Of a task, such as sweep_3, only the files are deleted, also while the other tasks run. Its
     numbers and its log stay.
     """
     if earlier_attempts and files:
         raise click.UsageError("give --files or --earlier-attempts, not both")
-    if is_terminal(sys.stdin) and not settings.yes:
-        what = "{} with all files and logs"
-        if earlier_attempts:
-            what = "the earlier attempts' files of {}"
-        elif files or all(_is_task(settings, job) for job in jobs):
-            what = "the files of {}"
-        click.confirm(f"Delete {what.format(', '.join(jobs))}?", abort=True, err=True)
+    is_selection = any(each not in (None, ()) for each in conditions.values())
+    if jobs and is_selection:
+        raise click.UsageError("name the jobs, or select them by options, not both")
+    if not (jobs or is_selection or dry_run):
+        raise click.UsageError("name the jobs, or give --older-than, --larger-than or --state")
+    part = "files" if files else "earlier_attempts" if earlier_attempts else "all"
+    if is_selection or dry_run:
+        preview = _preview_purge(settings, jobs, part, **conditions)
+        print_preview(settings, preview, with_list=dry_run or not settings.yes)
+        jobs = [each["id"] for each in preview["items"]]
+        if dry_run or not jobs:
+            return 0
+        confirm_selection(settings, _PURGED[part].format(counted_jobs(len(jobs))))
+    elif is_terminal(sys.stdin) and not settings.yes:
+        if part == "all" and all(_is_task(settings, job) for job in jobs):
+            part = "files"
+        click.confirm(f"Delete {_PURGED[part].format(', '.join(jobs))}?", abort=True, err=True)
     if files:
         return _change(settings, jobs, routes.purge_job_files, lambda _: "files purged")
     if earlier_attempts:
@@ -371,6 +417,27 @@ def purge(
     )
 
 
+def _preview_purge(
+    settings: Settings,
+    jobs: Sequence[str],
+    part: str,
+    *,
+    older_than: float | None,
+    larger_than: int | None,
+    states: Sequence[str],
+    user: str | None,
+) -> PurgePreview:
+    request = routes.preview_purge(
+        jobs=",".join(jobs) or None,
+        owner=user,
+        older_than_s=math.ceil((older_than or 0) * DAY),
+        larger_than_bytes=larger_than,
+        states=",".join(states) or None,
+        part=part,
+    )
+    return settings.api.call(request)
+
+
 def _is_task(settings: Settings, job: str) -> bool:
     """A whole job may have a name such as run_1 too."""
     return "_" in job and "_" in settings.api.call(routes.show_job(job))["id"]
@@ -378,12 +445,12 @@ def _is_task(settings: Settings, job: str) -> bool:
 
 @command.command("keep")
 @click.argument("jobs", nargs=-1, metavar="[JOB]...")
-@click.option("--undo", is_flag=True, help="Let them expire again.")
+@click.option("--undo", is_flag=True, help="End the protection.")
 @click.pass_obj
 def keep(settings: Settings, jobs: tuple[str, ...], undo: bool) -> int:
-    """Protect jobs, their files and their data from expiry; without JOB, list the kept ones."""
+    """Protect jobs from purges, and their images and data from expiry; without JOB, list them."""
     if not jobs and undo:
-        raise click.UsageError("name the jobs that shall expire again")
+        raise click.UsageError("name the jobs that shall no longer be kept")
     if not jobs:
         found = settings.api.call(routes.list_kept_jobs())
         if settings.output == "table":

@@ -7,6 +7,7 @@ from typing import Final
 
 from hostd.store.files import served_weights
 from hostd.store.files.earlier_attempts import ATTEMPTS, IS_EARLIER, IS_EXPENDABLE
+from hostd.store.files.job_content import JobContent, content_of_jobs
 from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
 
@@ -96,6 +97,10 @@ class OwnedContent:
                         if content and content.startswith(("im-", "blake3:")):
                             found.setdefault((kind, name, owner), {}).setdefault(content, size)
         return found
+
+    async def of_jobs(self, owner: str) -> list[JobContent]:
+        """Return the images and blobs of each of a person's jobs."""
+        return await content_of_jobs(self._reader, owner)
 
     async def uploads(self) -> AsyncIterator[str]:
         """Yield JSON pages of all uploads, each with its blob, size, time and uploader's key."""

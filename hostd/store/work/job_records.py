@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections.abc import Collection, Sequence
 from functools import lru_cache
@@ -299,6 +300,12 @@ class JobRecords:
             f"{where} ORDER BY ended_at_us DESC LIMIT ?", *given.values(), limit
         )
         return found, count[0][0]
+
+    async def ended_outlines(self, owner: str) -> list[JobRow]:
+        """Return all ended jobs of an owner, without their programs and layers."""
+        sql = f"SELECT {_OUTLINE} FROM jobs WHERE owner = ? AND ended_at_us > 0"  # noqa: S608
+        rows = await self._reader.rows(sql, (owner,))
+        return await asyncio.to_thread(lambda: [_job(row) for row in rows])
 
     async def latest(
         self, *, has_ended: bool, states: Collection[str], text: str, before_us: int, limit: int

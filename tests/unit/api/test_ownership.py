@@ -351,7 +351,7 @@ FREE = (
 CHECKED_BY_HANDLER = (
     *("/jobs", "/objects", "/stream", "/shell", "/proxy-tokens", "/tokens", "/notifications"),
     *("/artifacts", "/volumes/{id}/commit", "/volumes/{id}/reload", "/calls/{id}/result"),
-    "/volume-sync",
+    *("/volume-sync", "/purgeable-jobs", "/call-purges"),
     *("/slurm/jobs", "/workspaces", "/origins", "/tensorboard", "/cluster/disk", "/unused-uploads"),
     *("/work/{id}/stop", "/containers/{id}/stop", "/images", "/call/", "/results", "/sharing/"),
 )
