@@ -169,8 +169,8 @@ class LimitsConfig:
     job_stall_s: int = 300
     job_hours_max: float = 0.0
     jobs_per_user_max: int = 100_000
-    job_days: int = 30
-    results_days: int = 7
+    job_days: int = 0
+    results_days: int = 0
     image_days: int = 30
 
 
@@ -508,8 +508,8 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.job_stall_s": (1, 365 * 86_400),
     "limits.job_hours_max": (0, 876_000),
     "limits.jobs_per_user_max": (1, 1_000_000),
-    "limits.job_days": (1, 3_650),
-    "limits.results_days": (1, 3_650),
+    "limits.job_days": (0, 3_650),
+    "limits.results_days": (0, 3_650),
     "limits.image_days": (0, 3_650),
     "api.leaderless_s": (0, 365 * 86_400),
     "web.redirect_after_s": (0, 86_400),

@@ -31,6 +31,7 @@ from hostd import ids
 from hostd.agent.agent import DRAIN_TIMEOUT_S
 from hostd.assembly import Assembly
 from hostd.assembly.api import servers
+from hostd.backup.pause import run_when_resumed
 from hostd.clock import SystemClock, use_retention_lag
 from hostd.cloud.controller.instance_boot import InstanceBoot
 from hostd.cloud.controller.lab_addresses import AddressWatch
@@ -46,6 +47,7 @@ from hostd.control.hosts.past import Past
 from hostd.control.hosts.shortages import tell_shortages
 from hostd.control.hosts.stuck_starts import requeue_stuck_starts
 from hostd.control.notify.copy_alerts import CopyAlerts
+from hostd.control.notify.disk_alerts import DiskAlerts
 from hostd.control.notify.file_alerts import FileAlerts
 from hostd.control.notify.pace_alerts import PaceAlerts
 from hostd.control.objects.writer_list import WriterList
@@ -311,6 +313,10 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         scheduling.monitor,
         work.jobs,
     )
+
+    def when_resumed(loop: Loop) -> Loop:
+        return partial(run_when_resumed, store, loop)
+
     return [
         partial(keep_layout, store, clock, storage.holders, storage.counter),
         storage.repair.repair_copies,
@@ -324,18 +330,25 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),
         partial(keep_cloud, control.leading),
-        AddressWatch(cluster, control.leading, control.cloud_pools).run,
-        control.pool_trials.end_abandoned,
+        when_resumed(AddressWatch(cluster, control.leading, control.cloud_pools).run),
+        when_resumed(control.pool_trials.end_abandoned),
         work.guests.run,
         work.guest_consent.run,
         work.durable.run,
         work.attempts.run,
         work.jobs.run,
         partial(scheduling.stager.run, content.prefetcher.stage),
-        control.callbacks.deliver,
-        control.notifier.notify_owners,
+        when_resumed(control.callbacks.deliver),
+        when_resumed(control.notifier.notify_owners),
         control.app_problems.alert_owners,
         FileAlerts(store, clock, state.history).run,
+        DiskAlerts(
+            store,
+            clock,
+            state.history,
+            control.storage_accounts,
+            lambda: scheduling.monitor.reports,
+        ).run,
         gpu_watch.run,
         PaceAlerts(
             state.config,
@@ -355,15 +368,15 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.live_volumes.run,
         control.job_origins.run,
         control.job_inputs.run,
-        control.job_images.run,
+        when_resumed(control.job_images.run),
         control.rereader.run,
         partial(expire_snapshots, store, clock),
-        control.schedules.run,
+        when_resumed(control.schedules.run),
         control.backups.schedule_backups,
         daemon.metrics.run,
         past.gather,
         Housekeeper(store, clock).run,
-        control.bucket_garbage.run,
+        when_resumed(control.bucket_garbage.run),
         control.storage_accounts.run,
         control.image_expiry.expire_images,
         control.upload_expiry.expire_uploads,

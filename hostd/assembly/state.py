@@ -27,7 +27,7 @@ from hostd.peer.certificates import DomainCertificates
 from hostd.peer.directories import kept_secret, lock_directory
 from hostd.peer.guest_store import GuestStore, Lab, LabIssuer
 from hostd.peer.people import PeopleTLS
-from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore
+from hostd.runtime.logs.logstore import GUEST_AGE_MAX_US, TOTAL_BYTES_MAX, LogStore
 from hostd.runtime.volumes.late_mounts import missing_mounts
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.etcd import EtcdStore
@@ -82,7 +82,7 @@ class State:
         self.stack.push_async_callback(self.store.close)
         if not joins:
             await begin_policy(self.store, clock)
-            await finish_restore(self.store, data, self.host_id, clock)
+            await finish_restore(self.store, data, self.host_id, clock, is_new=restored is not None)
         self.cluster = Cluster(
             config=self.config, store=self.store, host_id=self.host_id, clock=clock
         )
@@ -101,6 +101,7 @@ class State:
             total_bytes_max=min(TOTAL_BYTES_MAX, shutil.disk_usage(data).total // 10),
             clock=self.clock,
             spares_found=self.lab is None,
+            age_max_us=None if self.lab is None else GUEST_AGE_MAX_US,
         )
         self.stack.callback(self.logs.close)
         self.issuer = Issuer(self.config.api.oidc_issuer, sealer=self.sealer, clock=clock)

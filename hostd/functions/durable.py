@@ -57,7 +57,9 @@ PAGE_INPUTS = 128
 """One read from the store has at most so many inputs, which may take 256 KiB each."""
 DAY_US = 86_400 * 1_000_000
 CALLS_KEPT_DAYS = 30
-"""After it, even that the call existed is forgotten; not before its results."""
+"""If results expire, the record of their call stays for at least so long."""
+ATTEMPTS_KEPT_DAYS = 30
+"""Without a limit for results, the records of the inputs' attempts are deleted after this."""
 EXPIRE_EVERY_S = 3_600.0
 RETRY_DELAY_S = 1.0
 """For what could not begin: no memory for its arguments, or its function is not there yet."""
@@ -642,8 +644,9 @@ class DurableCalls:
             now_us = retention_time_us(self._clock.wall_us())
             command = ExpireCalls(
                 at_us=now_us,
-                results_before_us=now_us - days * DAY_US,
-                calls_before_us=now_us - max(CALLS_KEPT_DAYS, days) * DAY_US,
+                results_before_us=now_us - days * DAY_US if days else 0,
+                calls_before_us=now_us - max(CALLS_KEPT_DAYS, days) * DAY_US if days else 0,
+                attempts_before_us=now_us - (days or ATTEMPTS_KEPT_DAYS) * DAY_US,
             )
             try:
                 await self._store.propose(command)

@@ -24,7 +24,6 @@ from hostd.log import get_logger
 from hostd.model.allocations import ExitedAttempt
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
-from hostd.store.files import attempt_files
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.work.jobs import ExpireJobs, LeadJobs
 
@@ -287,19 +286,13 @@ class JobController:
     async def _expire(self, jobs: OpenJobs) -> None:
         while True:
             days, now_us = await self._kept_days(), retention_time_us(self._clock.wall_us())
-            before_us = 0 if days is None else now_us - days * DAY_US
+            before_us = now_us - days * DAY_US if days else 0
             if before_us and await self._store.jobs.count_ended_before(before_us):
                 kept = (*jobs.dependencies.target_ids,)
                 command = ExpireJobs(at_us=now_us, before_us=before_us, kept=kept)
                 with contextlib.suppress(Error):  # The next round tries again.
                     if await self._store.propose(command) == command.limit:
                         continue
-            before_us = now_us - attempt_files.KEPT_DAYS * DAY_US
-            if await self._store.attempt_files.has_expired(before_us):
-                with contextlib.suppress(Error):
-                    await self._store.propose(
-                        attempt_files.ExpireAttemptFiles(at_us=now_us, before_us=before_us)
-                    )
             await asyncio.sleep(EXPIRE_EVERY_S)
 
 

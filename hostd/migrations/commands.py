@@ -15,6 +15,10 @@ _WITHOUT_EFFECT: Final = frozenset(
         # These ended sandboxes without an attempt, all of which the step to schema 9 ends.
         "EndSandbox",
         "EndSandboxes",
+        # These served the expiry of dicts' entries and of the files of earlier attempts.
+        "NoteEntryRead",
+        "DropUnusedEntries",
+        "ExpireAttemptFiles",
     }
 )
 

@@ -9,8 +9,6 @@ from typing import Literal
 from hostd.model.allocations import HeldAllocation
 from hostd.model.base import Reply
 
-KEPT_DAYS = 14
-KEPT_US = KEPT_DAYS * 86_400 * 1_000_000
 PATHS_NAMED = 3
 """A message names so many files, and counts the others."""
 
@@ -68,8 +66,6 @@ class VolumeConflict(Reply, frozen=True, kw_only=True):
     written_by: VolumeAuthor
     lost_to: VolumeAuthor
     at_us: int
-    expires_at_us: int | None
-    """None: the copy stays until somebody discards it."""
 
 
 def path_text(path: bytes | str) -> str:
@@ -88,7 +84,7 @@ def files_text(paths: Sequence[bytes | str], count: int | None = None) -> str:
 
 def kept_text(volume: str) -> str:
     """Return the clause that says how to get lost files back."""
-    return f"hostctl volume conflicts {volume} has the lost copies for {KEPT_DAYS} days"
+    return f"hostctl volume conflicts {volume} has the lost copies"
 
 
 def collision_advice(volume: str) -> str:

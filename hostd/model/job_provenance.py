@@ -66,7 +66,7 @@ class JobProvenance(Reply, frozen=True, kw_only=True):
     """The job that it repeats; empty if none."""
     is_kept: bool
     expires_at_us: int | None
-    """None: it is kept, or has not ended."""
+    """None: it is kept, it has not ended, or the lab sets no limit."""
     command: list[str] = []
     runs: list[JobRun] = []
     """Each program that has run, oldest first. It is empty if all attempts had the one above."""

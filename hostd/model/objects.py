@@ -155,7 +155,7 @@ class QueuePut(Record, frozen=True, kw_only=True):
 
     items: Annotated[list[Value], Meta(min_length=1, max_length=5_000)]
     partition: Partition = ""
-    partition_ttl_s: Annotated[float, Meta(ge=1, le=7 * 86_400)] = 86_400
+    partition_ttl_s: Annotated[float, Meta(ge=1, le=3_650 * 86_400)] | None = None
     """The partition is dropped when so long nothing was added."""
     wait_s: Wait = 0
     """For room."""

@@ -17,10 +17,7 @@ _NONE = object()
 
 @refusing("get_dashboard_url")
 class Dict(StoredObject):
-    """Keys and values are anything that can be pickled; keys are the same when their pickles are.
-
-    An entry that was neither read nor written for seven days is dropped.
-    """
+    """Keys and values are anything that can be pickled; keys are equal if their pickles are."""
 
     _kind = "dict"
     objects = objects_of_class()

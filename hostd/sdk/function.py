@@ -336,7 +336,7 @@ class Spawn(_Method, Generic[P, R_co]):
     def once(self) -> Both[Concatenate[str, P], FunctionCall[R_co]]:
         """``once(key, ...)``: only the first time with this key; later it gives that first call.
 
-        Keys belong to the function and are kept as long as the call: 30 days after its end.
+        Keys belong to the function and are kept as long as the call.
         """
         from hostd.sdk.spawning import spawn
 

@@ -84,7 +84,7 @@ class InputInfo(dict[str, "Any"]):
 
 @checked_class
 class FunctionCall(Shareable, Generic[R_co]):
-    """A call that runs to its end, with its results kept for a week (``limits.results_days``)."""
+    """A call that runs to its end, and whose results stay in the lab."""
 
     def __init__(self, object_id: str, *, client: Client | None = None) -> None:
         self.object_id = object_id
@@ -315,7 +315,7 @@ def _value_in_map(call_id: str, item: Item) -> Any:
 
 def _why_nothing(call: dict[str, Any], index: int, *, is_polled: bool = False) -> Error:
     if call["is_expired"]:
-        text = f"results of call {call['id']} are gone: hosts keep them for limits.results_days"
+        text = f"results of call {call['id']} are gone: they were purged, or have expired"
         return for_caller(OutputExpiredError(text), is_polled=is_polled)
     if call["problem"]:
         return for_caller(from_problem(call["problem"]), is_polled=is_polled)

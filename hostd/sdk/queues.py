@@ -17,8 +17,7 @@ if TYPE_CHECKING:
 
 WAIT_S_MAX = 50.0
 """The host answers after this time; a longer wait is several requests."""
-PARTITION_TTL_S = 24 * 3600
-PARTITION_TTL_S_MAX = 7 * 24 * 3600
+PARTITION_TTL_S_MAX = 3_650 * 86_400
 PARTITION_BYTES_MAX = 64
 WAITS_S_MAX = float("inf")
 
@@ -28,7 +27,8 @@ class Queue(StoredObject):
     """Items are anything that can be pickled; each goes to one consumer.
 
     A partition is a queue of its own, made by putting something into it. It holds 5,000 items at
-    most and is dropped when nothing was put for ``partition_ttl`` seconds.
+    most. They stay until they are taken, unless the last ``put`` has given ``partition_ttl``: then
+    the partition is dropped when nothing was put for so many seconds.
     """
 
     _kind = "queue"
@@ -77,7 +77,7 @@ class Queue(StoredObject):
         timeout: float | None = None,
         *,
         partition: str | None = None,
-        partition_ttl: float = PARTITION_TTL_S,
+        partition_ttl: float | None = None,
     ) -> Steps[None]:
         """Append an item.
 
@@ -94,7 +94,7 @@ class Queue(StoredObject):
         timeout: float | None = None,
         *,
         partition: str | None = None,
-        partition_ttl: float = PARTITION_TTL_S,
+        partition_ttl: float | None = None,
     ) -> Steps[None]:
         """Append items; up to 1,000 or 2 MiB of them appear at the same moment.
 
@@ -223,14 +223,15 @@ class Queue(StoredObject):
         block: bool,
         timeout: float | None,
         partition: str | None,
-        ttl_s: float,
+        ttl_s: float | None,
     ) -> Steps[None]:
         import queue
 
         from hostd.sdk import asking, payload
 
         waits = _Waits(block, timeout)
-        number("partition_ttl", ttl_s, 1, PARTITION_TTL_S_MAX)
+        if ttl_s is not None:
+            number("partition_ttl", ttl_s, 1, PARTITION_TTL_S_MAX)
         packed = [payload.pack_value("the item", value) for value in values]
         for group in asking.groups((len(data), data) for data in packed):
             body: dict[str, Any] = {

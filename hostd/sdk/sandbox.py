@@ -445,11 +445,11 @@ class Sandbox(Shareable):
 
     @both_waiting
     def snapshot_filesystem(
-        self, timeout: float = SNAPSHOT_TIMEOUT_S, *, ttl: float | None = TTL_S
+        self, timeout: float = SNAPSHOT_TIMEOUT_S, *, ttl: float | None = None
     ) -> Steps[Image]:
         """An image of its files as they are now, without mounts. It stands still for that moment.
 
-        The image is deleted after ``ttl`` seconds; None: never.
+        The image stays until somebody deletes it, or for ``ttl`` seconds.
         """
         return self._snapshot(None, timeout, ttl)
 
@@ -459,7 +459,7 @@ class Sandbox(Shareable):
         path: Union[str, PurePath],
         *,
         timeout: float = SNAPSHOT_TIMEOUT_S,
-        ttl: float | None = TTL_S,
+        ttl: float | None = None,
     ) -> Steps[Image]:
         """The same of one directory, for ``mount_image``."""
         return self._snapshot(check_absolute("path", path), timeout, ttl)

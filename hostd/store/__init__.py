@@ -5,7 +5,7 @@
 """
 
 from hostd.store.change import Change
-from hostd.store.dicts import ClearDict, DropUnusedEntries, NoteEntryRead, PopEntry, PutEntries
+from hostd.store.dicts import ClearDict, PopEntry, PutEntries
 from hostd.store.history import History, HistoryStatistics
 from hostd.store.hosts import (
     EMPTIED,
@@ -89,7 +89,6 @@ __all__ = [
     "DropExpiredPartitions",
     "DropLayers",
     "DropToken",
-    "DropUnusedEntries",
     "DropUserToken",
     "ForgetUploads",
     "FoundCluster",
@@ -104,7 +103,6 @@ __all__ = [
     "LabelHost",
     "MemberState",
     "NameImage",
-    "NoteEntryRead",
     "ObjectRow",
     "PopEntry",
     "PutEntries",

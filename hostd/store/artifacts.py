@@ -11,9 +11,9 @@ from hostd.model import ArtifactInfo
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
-OF_CALL_MAX = 10_000
+OF_CALL_MAX = 100_000
 """They are listed in one reply, and every voter keeps their rows."""
-_OWNERS_OF = "owners of "
+OWNERS_OF = "owners of "
 
 TABLES = """
 CREATE TABLE artifacts (
@@ -42,13 +42,13 @@ def record_owners(call_id: str, owners: Iterable[str], at_us: int) -> AddArtifac
     newer schema, and expires together with the files of the same time.
     """
     rows = tuple((name, Digest(""), 0) for name in owners)
-    return AddArtifacts(at_us=at_us, call_id=_OWNERS_OF + call_id, files=rows)
+    return AddArtifacts(at_us=at_us, call_id=OWNERS_OF + call_id, files=rows)
 
 
 def _add(db: sqlite3.Connection, _index: int, command: AddArtifacts) -> object:
     found = db.execute("SELECT count(*) FROM artifacts WHERE call_id = ?", (command.call_id,))
     if found.fetchone()[0] + len(command.files) > OF_CALL_MAX:
-        text = f"call {command.call_id} would have more than {OF_CALL_MAX} artifacts"
+        text = f"call {command.call_id} would have more than {OF_CALL_MAX:,} artifacts"
         raise Reject(ResourceExhaustedError(text, hint="so many belong in a Volume"))
     db.executemany(
         "INSERT OR REPLACE INTO artifacts VALUES (?, ?, ?, ?, ?)",
@@ -76,7 +76,7 @@ class Artifacts:
 
     async def owners(self, call_id: str) -> dict[str, int]:
         """Return the recorded owners of a call's files, each with the time of the record."""
-        rows = await self.of_call(_OWNERS_OF + call_id)
+        rows = await self.of_call(OWNERS_OF + call_id)
         return {each.path: each.created_at_us for each in rows}
 
     async def has_call(self, call_id: str) -> bool:
@@ -90,6 +90,6 @@ class Artifacts:
         if not (rows := await self._reader.rows(sql, (call_id, path))):
             raise NotFoundError(
                 f"call {call_id} has no artifact {path[:200]!r}",
-                hint="hostctl calls artifacts lists them; they are kept for limits.results_days",
+                hint="hostctl calls artifacts lists them",
             )
         return Digest(rows[0][0])

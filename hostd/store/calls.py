@@ -129,6 +129,8 @@ class ExpireCalls(Change, frozen=True, kw_only=True):
 
     results_before_us: int
     calls_before_us: int
+    attempts_before_us: int = 0
+    """The records of attempts that ended before this time go in any case."""
 
 
 # --- what they do ---------------------------------------------------------------------------------
@@ -294,7 +296,7 @@ def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> 
     db.execute("DELETE FROM callbacks WHERE call_id NOT IN (SELECT id FROM calls)")
     db.execute("DELETE FROM artifacts WHERE at_us < ?", (command.results_before_us,))
     expire_arguments(db)
-    expire_attempts(db, command.results_before_us)
+    expire_attempts(db, max(command.results_before_us, command.attempts_before_us))
     return expired
 
 

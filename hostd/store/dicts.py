@@ -1,22 +1,14 @@
-"""Dicts: entries whose keys are bytes that clients make and whose values nobody here opens.
-
-An entry that was neither written nor read for seven days is gone: reads leave it out from that
-moment, and a later command deletes it. Reads note themselves at most once a day.
-"""
+"""Dicts: entries whose keys are bytes that clients make and whose values nobody here opens."""
 
 from __future__ import annotations
 
 import sqlite3
-from dataclasses import dataclass
 
 from hostd.model import DictEntry, DictPage, Value
 from hostd.store import objects, replies
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-UNUSED_US_MAX = 7 * 86_400 * 1_000_000
-"""Modal's figure."""
-NOTED_US = 86_400 * 1_000_000
 PAGE_ENTRIES = 1_000
 PAGE_BYTES = 4 * 2**20
 
@@ -26,12 +18,10 @@ CREATE TABLE dict_entries (
     dict_id     TEXT NOT NULL,         -- objects.id
     key         BLOB NOT NULL,         -- the canonical pickle of the key
     data        BLOB NOT NULL,         -- the pickle of the value, unless it is a blob
-    blob        TEXT,                  -- blake3:…, the blob with the value
-    used_at_us  INTEGER NOT NULL       -- when it was written, or read (to a day)
+    blob        TEXT                   -- blake3:…, the blob with the value
 ) STRICT;
 CREATE UNIQUE INDEX dict_entries_by_key ON dict_entries (dict_id, key);
 CREATE INDEX dict_entries_by_dict ON dict_entries (dict_id, position);
-CREATE INDEX dict_entries_by_use ON dict_entries (used_at_us);
 CREATE INDEX dict_entries_by_blob ON dict_entries (blob) WHERE blob IS NOT NULL;
 CREATE TRIGGER dict_entries_go AFTER DELETE ON objects WHEN old.kind = 'dict' BEGIN
     DELETE FROM dict_entries WHERE dict_id = old.id;
@@ -77,24 +67,10 @@ class ClearDict(Change, frozen=True, kw_only=True):
     dict_id: str
 
 
-class NoteEntryRead(Change, frozen=True, kw_only=True):
-    """An entry is still in use."""
-
-    dict_id: str
-    key: bytes
-
-
-class DropUnusedEntries(Change, frozen=True, kw_only=True):
-    """Drop what was not used for seven days."""
-
-
 # --- what they do ---------------------------------------------------------------------------------
 
-_SET = """
-INSERT INTO dict_entries (dict_id, key, data, blob, used_at_us) VALUES (?, ?, ?, ?, ?)
-ON CONFLICT (dict_id, key) DO UPDATE
-SET data = excluded.data, blob = excluded.blob, used_at_us = excluded.used_at_us
-"""
+_ADD = "INSERT INTO dict_entries (dict_id, key, data, blob) VALUES (?, ?, ?, ?) ON CONFLICT DO "
+_REPLACE = "UPDATE SET data = excluded.data, blob = excluded.blob"
 
 
 def _put(db: sqlite3.Connection, _index: int, command: PutEntries) -> int:
@@ -102,13 +78,10 @@ def _put(db: sqlite3.Connection, _index: int, command: PutEntries) -> int:
     done = replies.recall(db, command.request_id, int)
     if done is not None:
         return done
-    unused_since = command.at_us - UNUSED_US_MAX
-    written = 0
-    for entry in command.entries:
-        row = (command.dict_id, entry.key, entry.value.data, entry.value.blob, command.at_us)
-        # What expired is absent, although it may still lie there.
-        rule = " WHERE used_at_us < ?" if command.only_absent else ""
-        written += db.execute(_SET + rule, (*row, unused_since) if rule else row).rowcount
+    written = db.executemany(
+        _ADD + ("NOTHING" if command.only_absent else _REPLACE),
+        [(command.dict_id, e.key, e.value.data, e.value.blob) for e in command.entries],
+    ).rowcount
     replies.remember(db, command.request_id, command.at_us, written)
     return written
 
@@ -119,9 +92,8 @@ def _pop(db: sqlite3.Connection, _index: int, command: PopEntry) -> Value | None
     if done is not None:
         return done
     row = db.execute(
-        "DELETE FROM dict_entries WHERE dict_id = ? AND key = ? AND used_at_us >= ?"
-        " RETURNING data, blob",
-        (command.dict_id, command.key, command.at_us - UNUSED_US_MAX),
+        "DELETE FROM dict_entries WHERE dict_id = ? AND key = ? RETURNING data, blob",
+        (command.dict_id, command.key),
     ).fetchone()
     if row is None:
         return None
@@ -136,28 +108,12 @@ def _clear(db: sqlite3.Connection, _index: int, command: ClearDict) -> int:
     return db.execute("DELETE FROM dict_entries WHERE dict_id = ?", (command.dict_id,)).rowcount
 
 
-def _note_read(db: sqlite3.Connection, _index: int, command: NoteEntryRead) -> None:
-    db.execute(
-        "UPDATE dict_entries SET used_at_us = ?1"
-        " WHERE dict_id = ?2 AND key = ?3 AND used_at_us < ?1 AND used_at_us >= ?4",
-        (command.at_us, command.dict_id, command.key, command.at_us - UNUSED_US_MAX),
-    )
-
-
-def _drop_unused(db: sqlite3.Connection, _index: int, command: DropUnusedEntries) -> int:
-    return db.execute(
-        "DELETE FROM dict_entries WHERE used_at_us < ?", (command.at_us - UNUSED_US_MAX,)
-    ).rowcount
-
-
 DOMAIN = Domain(
     tables=TABLES,
     commands={
         PutEntries: _put,
         PopEntry: _pop,
         ClearDict: _clear,
-        NoteEntryRead: _note_read,
-        DropUnusedEntries: _drop_unused,
     },
 )
 
@@ -165,53 +121,33 @@ DOMAIN = Domain(
 # --- queries --------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class FoundEntry:
-    """The value of an entry, and when its use was noted last."""
-
-    value: Value
-    used_at_us: int
-
-
 class Dicts:
-    """What dicts hold. Every query leaves out what has expired at ``now_us``."""
+    """What dicts hold."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def entry(self, dict_id: str, key: bytes, *, now_us: int) -> FoundEntry | None:
-        """The entry with this key."""
-        rows = await self._reader.rows(
-            "SELECT data, blob, used_at_us FROM dict_entries"
-            " WHERE dict_id = ? AND key = ? AND used_at_us >= ?",
-            (dict_id, key, now_us - UNUSED_US_MAX),
-        )
-        return FoundEntry(Value(data=rows[0][0], blob=rows[0][1]), rows[0][2]) if rows else None
+    async def value(self, dict_id: str, key: bytes) -> Value | None:
+        """The value of the entry with this key."""
+        sql = "SELECT data, blob FROM dict_entries WHERE dict_id = ? AND key = ?"
+        rows = await self._reader.rows(sql, (dict_id, key))
+        return Value(data=rows[0][0], blob=rows[0][1]) if rows else None
 
-    async def length(self, dict_id: str, *, now_us: int) -> int:
-        """How many entries there are; it counts only those that wait to be dropped."""
-        rows = await self._reader.rows(
-            "SELECT coalesce((SELECT entries FROM dict_lengths WHERE dict_id = ?1), 0) - count(*)"
-            " FROM dict_entries INDEXED BY dict_entries_by_use"
-            " WHERE used_at_us < ?2 AND dict_id = ?1",
-            (dict_id, now_us - UNUSED_US_MAX),
-        )
-        return int(rows[0][0])
+    async def length(self, dict_id: str) -> int:
+        """How many entries there are."""
+        sql = "SELECT entries FROM dict_lengths WHERE dict_id = ?"
+        rows = await self._reader.rows(sql, (dict_id,))
+        return int(rows[0][0]) if rows else 0
 
-    async def page(self, dict_id: str, *, after: int, values: bool, now_us: int) -> DictPage:
+    async def page(self, dict_id: str, *, after: int, values: bool) -> DictPage:
         """Entries behind a position, about 4 MiB at most."""
         columns = "data, blob" if values else "x'', NULL"
         rows = await self._reader.rows(
             f"SELECT position, key, {columns} FROM (SELECT *, sum(length(data) + length(key))"  # noqa: S608 - two constants
             " OVER (ORDER BY position) - length(data) AS before FROM (SELECT * FROM dict_entries"
-            " WHERE dict_id = ? AND position > ? AND used_at_us >= ? ORDER BY position LIMIT ?))"
+            " WHERE dict_id = ? AND position > ? ORDER BY position LIMIT ?))"
             " WHERE before < ? ORDER BY position",
-            (dict_id, after, now_us - UNUSED_US_MAX, PAGE_ENTRIES, PAGE_BYTES),
+            (dict_id, after, PAGE_ENTRIES, PAGE_BYTES),
         )
         entries = [DictEntry(key=row[1], value=Value(data=row[2], blob=row[3])) for row in rows]
         return DictPage(entries=entries, next=rows[-1][0] if rows else None)
-
-    async def has_unused(self, now_us: int) -> bool:
-        """Whether ``DropUnusedEntries`` would delete something."""
-        sql = "SELECT 1 FROM dict_entries WHERE used_at_us < ? LIMIT 1"
-        return bool(await self._reader.rows(sql, (now_us - UNUSED_US_MAX,)))

@@ -12,8 +12,6 @@ from hostd.clock import Clock, retention_time_us
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.cloud.former_workers import ExpireWorkers
-from hostd.store.dicts import DropUnusedEntries
-from hostd.store.files.conflicts import DropConflicts
 from hostd.store.files.deleted_volumes import DropDeletedVolumes
 from hostd.store.files.read_leases import DropExpiredReadLeases
 from hostd.store.files.retired_versions import DropUnreadVersions
@@ -51,12 +49,8 @@ class Housekeeper:
         store, now_us = self._store, retention_time_us(self._clock.wall_us())
         if await store.objects.has_expired(now_us):
             await store.propose(DropExpiredObjects(at_us=now_us))
-        if await store.dicts.has_unused(now_us):
-            await store.propose(DropUnusedEntries(at_us=now_us))
         if await store.queues.has_expired(now_us):
             await store.propose(DropExpiredPartitions(at_us=now_us))
-        if await store.conflicts.has_expired(now_us):
-            await store.propose(DropConflicts(at_us=now_us))
         if await store.memory_snapshots.has_expired(now_us):
             await store.propose(DropExpiredMemorySnapshots(at_us=now_us))
         if await store.deleted_volumes.has_expired(now_us):

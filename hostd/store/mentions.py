@@ -21,6 +21,7 @@ from typing import Any, Final
 from hostd.ids import Digest, ImageId
 from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
+from hostd.store.work.job_expiry import JOB_TABLES, OLD_JOBS
 
 _APART: Final = (
     "layers",
@@ -31,6 +32,7 @@ _APART: Final = (
     "answers",
     "backups",
     "job_volumes",
+    "expired_job_images",
     "retired_versions",
     "rollback_content",
     "volume_writers",
@@ -98,10 +100,13 @@ class Mentions:
     ) -> Mentioned:
         names: set[str] = set()
         referenced: set[str] = set()
+        expired = {row[0] for row in await self._reader.rows("SELECT * FROM expired_job_images")}
         for table in set(await self._tables()).difference(_APART):
             async for column, rows in self._values_in(table):
                 # Megabytes, during which a leader on the loop would lose its place.
                 found = await asyncio.to_thread(_names_of, rows)
+                if table in JOB_TABLES:
+                    found -= expired
                 names |= found
                 if column in _ID_COLUMNS:
                     referenced |= found
@@ -146,11 +151,17 @@ class Mentions:
         )
         return {row[0] for row in rows}
 
-    async def images_in_use(self) -> set[ImageId]:
-        """The images that anything names, apart from the list of images and the caches."""
+    async def images_in_use(self, jobs_since_us: int = 0) -> set[ImageId]:
+        """The images that anything names, apart from the list of images and the caches.
+
+        Args:
+            jobs_since_us: jobs that have ended before this time count only if they are kept.
+        """
         names: set[str] = set()
+        old_jobs = OLD_JOBS.replace("?1", f"{jobs_since_us:d}")
         for table in set(await self._tables()).difference(_APART, ["images"]):
-            async for _, rows in self._values_in(table):
+            only = f"{JOB_TABLES[table]} NOT IN ({old_jobs})" if table in JOB_TABLES else "1"
+            async for _, rows in self._values_in(table, only):
                 names |= await asyncio.to_thread(_names_of, rows)
         return {ImageId(name) for name in names if name.startswith("im-")}
 
@@ -160,8 +171,10 @@ class Mentions:
         )
         return [row[0] for row in rows]
 
-    async def _values_in(self, table: str) -> AsyncIterator[tuple[str, Sequence[Sequence[Any]]]]:
-        """Yield each column of a table with those of its values that may have a name."""
+    async def _values_in(
+        self, table: str, only: str = "1"
+    ) -> AsyncIterator[tuple[str, Sequence[Sequence[Any]]]]:
+        """Yield each column of a table with its values that may have a name. ``only`` filters."""
         columns = await self._reader.rows(
             "SELECT name FROM pragma_table_info(?) WHERE type NOT IN ('INTEGER', 'REAL')", (table,)
         )
@@ -171,7 +184,7 @@ class Mentions:
             # LIKE would stop at the first NUL byte, and a pickle has some in its header.
             has_name = " OR ".join(f"instr({value}, CAST('{each}' AS BLOB))" for each in _PREFIXES)
             rows = await self._reader.rows(
-                f'SELECT DISTINCT {value} FROM "{table}" WHERE {has_name}'  # noqa: S608
+                f'SELECT DISTINCT {value} FROM "{table}" WHERE ({has_name}) AND {only}'  # noqa: S608
             )
             if rows:
                 yield column, rows

@@ -1,7 +1,10 @@
 """Queues: first in, first out, in partitions that are independent of each other.
 
-A partition to which nothing was added for its time to live is empty from that moment. Positions of
-a partition count up without gaps, so its length is a subtraction.
+Items stay until they are taken, unless the last ``put`` into their partition has given a time to
+live. That partition is empty from the moment at which nothing was added for so long. Any other one
+is dropped a day after its last item was taken, so that empty ones do not use up ``PARTITIONS_MAX``.
+
+Positions of a partition count up without gaps, so its length is a subtraction.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from hostd.errors import QueueFullError, ResourceExhaustedError
 from hostd.model import QueueItems, Value
 from hostd.store import objects, replies
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.images import NEVER_US
 from hostd.store.reading import Reader
 
 ITEMS_MAX = 5_000
@@ -23,6 +27,7 @@ FIRST = ITEMS_MAX + 1
 """Position of the first item ever: before it there is room for what is given back."""
 ANSWER_BYTES = 4 * 2**20
 """Items of one answer: more are left for the next."""
+EMPTY_KEPT_US = 86_400 * 1_000_000
 
 TABLES = """
 CREATE TABLE queue_partitions (
@@ -31,6 +36,7 @@ CREATE TABLE queue_partitions (
     first          INTEGER NOT NULL,   -- position of the item at the front
     next           INTEGER NOT NULL,   -- position that the next item gets; first: it is empty
     expires_at_us  INTEGER NOT NULL,   -- then it is dropped, unless something is added before
+    is_lasting     INTEGER NOT NULL DEFAULT 1,   -- 1: it has no time to live
     PRIMARY KEY (queue_id, partition)
 ) STRICT;
 CREATE INDEX queue_partitions_by_expiry ON queue_partitions (expires_at_us);
@@ -61,7 +67,7 @@ class PutItems(Change, frozen=True, kw_only=True):
     queue_id: str
     partition: str = ""
     items: tuple[Value, ...]
-    ttl_us: int
+    ttl_us: int | None = None
     request_id: str
 
 
@@ -133,11 +139,12 @@ def _put(db: sqlite3.Connection, _index: int, command: PutItems) -> int:
         [(queue, partition, at, v.data, v.blob) for at, v in enumerate(command.items, position)],
     )
     position += len(command.items)
+    is_lasting = command.ttl_us is None
+    expires_at_us = NEVER_US if command.ttl_us is None else command.at_us + command.ttl_us
     db.execute(
-        "INSERT INTO queue_partitions (queue_id, partition, first, next, expires_at_us)"
-        " VALUES (?, ?, ?, ?, ?) ON CONFLICT (queue_id, partition)"
-        " DO UPDATE SET next = excluded.next, expires_at_us = excluded.expires_at_us",
-        (queue, partition, first, position, command.at_us + command.ttl_us),
+        "INSERT INTO queue_partitions VALUES (?1, ?2, ?3, ?4, ?5, ?6)"
+        " ON CONFLICT DO UPDATE SET next = ?4, expires_at_us = ?5, is_lasting = ?6",
+        (queue, partition, first, position, expires_at_us, is_lasting),
     )
     replies.remember(db, command.request_id, command.at_us, position - first)
     return position - first
@@ -159,6 +166,16 @@ def _check_room(db: sqlite3.Connection, command: PutItems, live: _Partition | No
             raise Reject(
                 ResourceExhaustedError(f"queue has {PARTITIONS_MAX} partitions, the limit")
             )
+
+
+def _move_front(db: sqlite3.Connection, command: TakeItems | ReturnItems, first: int) -> None:
+    """Set a partition's first position. A lasting partition expires only while it is empty."""
+    db.execute(
+        "UPDATE queue_partitions SET first = ?3,"
+        " expires_at_us = iif(is_lasting, iif(?3 = next, ?4, ?5), expires_at_us)"
+        " WHERE queue_id = ?1 AND partition = ?2",
+        (command.queue_id, command.partition, first, command.at_us + EMPTY_KEPT_US, NEVER_US),
+    )
 
 
 def _take(db: sqlite3.Connection, _index: int, command: TakeItems) -> QueueItems:
@@ -186,7 +203,7 @@ def _take(db: sqlite3.Connection, _index: int, command: TakeItems) -> QueueItems
     first = live.first + len(items)
     key = (queue, partition, first)
     db.execute("DELETE FROM queue_items WHERE queue_id = ? AND partition = ? AND position < ?", key)
-    db.execute("UPDATE queue_partitions SET first = ?3 WHERE queue_id = ?1 AND partition = ?2", key)
+    _move_front(db, command, first)
     taken = QueueItems(items=items, last=first - 1, more=first < end)
     blobs = [item.blob for item in items if item.blob is not None]
     replies.remember(db, command.request_id, command.at_us, taken, blobs)
@@ -205,10 +222,7 @@ def _return(db: sqlite3.Connection, _index: int, command: ReturnItems) -> int:
             " VALUES (?, ?, ?, ?, ?)",
             [(*key, at, v.data, v.blob) for at, v in enumerate(taken.items, first)],
         )
-        db.execute(
-            "UPDATE queue_partitions SET first = ?3 WHERE queue_id = ?1 AND partition = ?2",
-            (*key, first),
-        )
+        _move_front(db, command, first)
     replies.remember(db, command.request_id, command.at_us, QueueItems(items=[]))
     return len(taken.items)
 

@@ -17,7 +17,7 @@ from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
 KEPT_US = 7 * 86_400 * 1_000_000
-"""Ended ones are forgotten after a week, like the results of calls."""
+"""Ended ones are forgotten after a week."""
 
 TABLES = """
 CREATE TABLE sandboxes (

@@ -117,7 +117,9 @@ from hostd.store.users import Users
 from hostd.store.volumes import Volumes
 from hostd.store.work.attempt_orders import AttemptOrders
 from hostd.store.work.attempts import AttemptRecords
+from hostd.store.work.call_purges import CallPurges
 from hostd.store.work.job_actions import JobActions
+from hostd.store.work.job_expiry import JobExpiry
 from hostd.store.work.job_import_times import JobImportTimes
 from hostd.store.work.job_logs import JobLogs
 from hostd.store.work.job_outputs import JobOutputs
@@ -218,6 +220,8 @@ class Store:
         self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
         self.job_volumes = JobVolumes(reader)
+        self.call_purges = CallPurges(reader)
+        self.job_expiry = JobExpiry(reader)
         self.read_leases = ReadLeases(reader)
         self.retired_versions = RetiredVersions(reader)
         self.served_weights = ServedWeights(reader)

@@ -9,11 +9,13 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from hostd.clock import Clock, scaled
-from hostd.model.conflicts import KEPT_US, VolumeConflict, conflicts_text
+from hostd.model.conflicts import VolumeConflict, conflicts_text
 from hostd.shared.units import spell_duration, spell_moment
 from hostd.store import Store
 from hostd.store.files.workspaces import SavedFiles, WorkspaceRow
 
+LEFT_WARNING_US: Final = 14 * 86_400 * 1_000_000
+"""A workspace warns for so long of a newer home on its former host. That home stays afterwards."""
 STALE_S: Final = scaled(1_800.0)
 """A saved copy is stale when it has lacked changes for so long."""
 CHECK_EVERY_S: Final = 1.0
@@ -29,9 +31,8 @@ async def copy_alerts(store: Store, row: WorkspaceRow, now_us: int) -> dict[str,
         f"left {each.moves}": (
             f"host {each.host} has come back with a home that is newer than the copy with which the"
             f" workspace was moved, in {each.files}; an admin can copy from {each.path} there"
-            f" until {spell_moment((each.at_us + KEPT_US) / 1e6)}"
         )
-        for each in await store.left_homes.of(row.id, since_us=now_us - KEPT_US)
+        for each in await store.left_homes.of(row.id, since_us=now_us - LEFT_WARNING_US)
     }
     if row.is_saved_whole:
         return alerts

@@ -131,6 +131,7 @@ def hand_over(lab, number):
 def test_leader_deletes_nothing_that_a_stopped_host_would_keep():
     lab = SmallLab(2)
     leader, other = lab.hosts
+    leader.settings["limits.job_days"] = 30
     other.settings["limits.job_days"] = 365
     with lab:
         jobs = {days: lab.job(1, "true").strip() for days in (100, 400)}

@@ -13,7 +13,7 @@ YEAR_S = 365 * 86_400
 
 
 def test_results_outlast_the_jump_until_its_day_of_uptime_is_over():
-    with SmallLab(1, clocks=True) as lab:
+    with SmallLab(1, clocks=True, settings={"limits.job_days": 30}) as lab:
         host = lab.host(1)
         job = lab.job(1, "echo weights >model.pt").strip()
         wait_for("its end", lambda: lab.api("GET", f"/jobs/{job}")["ended_at_us"])

@@ -23,11 +23,9 @@ from hostd.store import (
     DropExpiredObjects,
     DropExpiredPartitions,
     DropLayers,
-    DropUnusedEntries,
     ForgetUploads,
     KeepObjects,
     NameImage,
-    NoteEntryRead,
     PopEntry,
     PutEntries,
     PutItems,
@@ -117,7 +115,6 @@ about_objects: st.SearchStrategy[Change] = st.one_of(
         request_id=requests,
     ),
     st.builds(PopEntry, at_us=at_us, dict_id=dict_ids, key=keys, request_id=requests),
-    st.builds(NoteEntryRead, at_us=at_us, dict_id=dict_ids, key=keys),
     st.builds(ClearDict, at_us=at_us, dict_id=dict_ids),
     st.builds(
         PutItems,
@@ -125,7 +122,7 @@ about_objects: st.SearchStrategy[Change] = st.one_of(
         queue_id=queue_ids,
         partition=partitions,
         items=st.lists(values, min_size=1, max_size=3).map(tuple),
-        ttl_us=counts,
+        ttl_us=st.none() | counts,
         request_id=requests,
     ),
     st.builds(
@@ -140,10 +137,7 @@ about_objects: st.SearchStrategy[Change] = st.one_of(
         ReturnItems, at_us=at_us, queue_id=queue_ids, partition=partitions, request_id=requests
     ),
     st.builds(ClearQueue, at_us=at_us, queue_id=queue_ids, partition=st.none() | partitions),
-    *(
-        st.builds(kind, at_us=at_us)
-        for kind in (DropExpiredObjects, DropUnusedEntries, DropExpiredPartitions)
-    ),
+    *(st.builds(kind, at_us=at_us) for kind in (DropExpiredObjects, DropExpiredPartitions)),
 )
 sandbox_ids = st.sampled_from(["sb-1", "sb-2", "sb-3"])
 tags = st.dictionaries(texts, texts, max_size=2)

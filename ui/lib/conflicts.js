@@ -40,7 +40,7 @@ export function Conflicts({ volume, shown }) {
     { name: "Size", right: true, by: (/** @type {any} */ each) => each.size_bytes, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
     { name: "Written by", of: (/** @type {any} */ each) => author(each.written_by) },
     { name: "What happened", wide: true, of: (/** @type {any} */ each) => html`${CAUSES[each.kind]} ${["over_quota", "late"].includes(each.kind) ? "" : author(each.lost_to)}` },
-    { name: "Kept until", wide: true, right: true, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 16) : "you discard it") },
+    { name: "When", wide: true, right: true, of: (/** @type {any} */ each) => moment(each.at_us).slice(0, 16) },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Discard" danger method="DELETE" path=${`/volumes/${id}/conflicts/${each.id}`} disabled=${lacks(volume, "own") && notYours(each.written_by.owner || volume.owner)}
       what=${`Discard the lost copy of ${each.path || "these files"}?`} consequence="It cannot be fetched afterwards." done="The copy is discarded" command=${`hostctl volume conflicts ${name} ${each.id} --discard`} />` },
   ];

@@ -7,7 +7,6 @@ from hostd.api.auth.border import own_object
 from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.owner_rules import object_reader, object_user
 from hostd.api.route import route
-from hostd.clock import Clock
 from hostd.control.objects.dicts import Dicts
 from hostd.control.objects.objects import required
 from hostd.model import DictFound, DictLookup, DictPage, DictPop, DictPut, DictScan, Done
@@ -60,12 +59,11 @@ async def pop_entry(
     state_only=True,
 )
 async def scan_dict(
-    store: Store, content: ContentAccess, clock: Clock, dict_id: str, wanted: DictScan
+    store: Store, content: ContentAccess, dict_id: str, wanted: DictScan
 ) -> DictPage:
     """Read the entries of a dict in pages."""
     row = await required(store, dict_id, "dict")
-    now_us = clock.wall_us()
-    page = await store.dicts.page(row.id, after=wanted.after, values=wanted.values, now_us=now_us)
+    page = await store.dicts.page(row.id, after=wanted.after, values=wanted.values)
     content.note_shown(dict_id, (each.value for each in page.entries))
     return page
 
@@ -77,11 +75,10 @@ async def scan_dict(
     containers=own_object,
     state_only=True,
 )
-async def count_entries(store: Store, clock: Clock, dict_id: str) -> Done:
+async def count_entries(store: Store, dict_id: str) -> Done:
     """How many entries a dict has."""
     row = await required(store, dict_id, "dict")
-    now_us = clock.wall_us()
-    return Done(count=await store.dicts.length(row.id, now_us=now_us))
+    return Done(count=await store.dicts.length(row.id))
 
 
 @route(

@@ -38,6 +38,7 @@ from hostd.api.routes.volume_conflicts import with_conflicts
 from hostd.api.shared_views import shared_view
 from hostd.config import Config
 from hostd.control.jobs.build_logs import BuildLog, BuildLogs
+from hostd.control.jobs.expired_images import refuse_expired_image
 from hostd.control.jobs.file_purges import FilePurges
 from hostd.control.jobs.job_updates import JobUpdates, changes_program
 from hostd.control.jobs.job_views import Found, JobFilter, JobViews
@@ -326,6 +327,7 @@ async def open_job(
 ) -> WorkspaceInfo:
     """Create a workspace with the image, files and mounts of an ended job, without starting it."""
     await check_may_change_program(request, found := await _job(store, request, "own"))
+    await refuse_expired_image(store, found.title, found.row.layers)
     return await job_workspaces.open(found, who)
 
 

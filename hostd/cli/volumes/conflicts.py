@@ -33,12 +33,8 @@ COLUMNS: ColumnsOf[VolumeConflict] = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     ("WRITTEN BY", lambda item: _author(item["written_by"])),
     ("WHAT HAPPENED", lambda item: CAUSES[item["kind"]].format(_author(item["lost_to"]))),
-    ("KEPT UNTIL", lambda item: _kept_until(item["expires_at_us"])),
+    ("WHEN", lambda item: moment(item["at_us"]).partition(".")[0]),
 )
-
-
-def _kept_until(expires_at_us: int | None) -> str:
-    return "you discard it" if expires_at_us is None else moment(expires_at_us).partition(".")[0]
 
 
 def _author(author: VolumeAuthor) -> str:
@@ -69,8 +65,8 @@ def command(
     """List or fetch the copies of files that are not committed.
 
     When two writers change a file without seeing each other's changes, the first commit wins. The
-    other copy is kept until you discard it. The files of work that was given up, and those that did
-    not fit into a quota, are kept for 14 days. Without an ID or a PATH, the command applies to all.
+    other copy is kept until you discard it. So are the files of work that was given up, and those
+    that did not fit into a quota. Without an ID or a PATH, the command applies to all.
     """
     from hostd.sdk.volumes import Volume
 

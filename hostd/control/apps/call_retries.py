@@ -51,7 +51,7 @@ class CallRetries:
             )
         if row.is_expired:
             raise OutputExpiredError(
-                f"the inputs of call {row.id} are gone: hosts keep them for limits.results_days"
+                f"the inputs of call {row.id} are gone: they were purged, or have expired"
             )
         if row.answered - row.failed == row.inputs:
             raise ConflictError(f"call {row.id} has no failed or cancelled input")

@@ -101,7 +101,7 @@ class JSONCalls:
         outcome = outcome_of(row)
         if row.is_expired:
             raise OutputExpiredError(
-                f"the result of call {row.id} is gone: hosts keep it for limits.results_days"
+                f"the result of call {row.id} is gone: it was purged, or has expired"
             )
         if row.kind == "map":
             raise _pickled(row)

@@ -1,7 +1,8 @@
 """Deletes cached build steps and unnamed images: after ``limits.image_days``, and on request.
 
 ``build/expiry.py`` has the rule. This module only changes the state; garbage collection then frees
-the content on each host.
+the content on each host. A job that is not kept holds its image and the volume versions that it
+has read for the same time after its end (``store/work/job_expiry.py``).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from hostd.log import get_logger
 from hostd.model.disk import PruneReply, PruneRequest
 from hostd.peer import Cluster
 from hostd.store import DeleteImage, DropLayers, RecordLayer, Store
+from hostd.store.work.job_expiry import ExpireJobSources
 
 log = get_logger(__name__)
 
@@ -69,25 +71,39 @@ class ImageExpiry:
         elif unused := await self._expired(cache, days):
             await self._delete(cache, unused)
             log.info("unused images and build steps deleted", count=len(unused), days=days)
+        await self._release_sources_of_jobs(days)
+
+    def _before_us(self, days: int) -> int:
+        """Return the time before which a use does not count. Uses are recorded to the day."""
+        return retention_time_us(self.clock.wall_us()) - (days + 1) * DAY_US if days else 0
+
+    async def _release_sources_of_jobs(self, days: int) -> None:
+        if await self.store.job_expiry.is_due(before_us := self._before_us(days)):
+            why = f"no job had read it for {days} days, and none that did was kept"
+            await self.store.propose(
+                ExpireJobSources(at_us=self.clock.wall_us(), before_us=before_us, why=why)
+            )
 
     async def count_expired(self, days: int) -> int:
         """Return how many images and build steps a retention of so many days would delete."""
         return len(await self._expired(await self._read_cache(), days))
 
     async def _expired(self, cache: BuildCache, days: int) -> set[ImageId]:
-        before_us = retention_time_us(self.clock.wall_us()) - (days + 1) * DAY_US
+        before_us = self._before_us(days)
         if not days or cache.begins_us is None or cache.begins_us >= before_us:
             return set()
-        return await self._unused(cache, before_us)
+        return await self._unused(cache, before_us, days)
 
     async def prune(self, wanted: PruneRequest) -> PruneReply:
         """Delete the images and steps that nothing needs, and free their content on all hosts."""
-        cache = await self._read_cache()
-        unused = await self._unused(cache, self.clock.wall_us() - round(wanted.unused_s * 1e6))
+        cache, days = await self._read_cache(), await self.kept_days() or 0
+        before_us = self.clock.wall_us() - round(wanted.unused_s * 1e6)
+        unused = await self._unused(cache, before_us, days)
         listed = sorted(unused & {row.id for row in await self.store.images.all()})
         freed: dict[str, int | None] = {}
         if not wanted.dry_run:
             await self._delete(cache, unused)
+            await self._release_sources_of_jobs(days)
             freed = await self._free_everywhere(unused)
         return PruneReply(
             id=self.host_id,
@@ -109,18 +125,21 @@ class ImageExpiry:
     async def _read_cache(self) -> BuildCache:
         return await asyncio.to_thread(BuildCache, await self.store.images.layers())
 
-    async def _needed(self, cache: BuildCache) -> set[ImageId]:
-        """Return the images that a name, an app, a job, a sandbox or a running build refers to."""
-        needed = await self.store.mentions.images_in_use()
+    async def _needed(self, cache: BuildCache, days: int = 0) -> set[ImageId]:
+        """Return the images that a name, an app, a job, a sandbox or a running build refers to.
+
+        A job that is not kept counts for so many days after its end, and with 0 for ever.
+        """
+        needed = await self.store.mentions.images_in_use(self._before_us(days))
         for root in (AppRoots(self.dispatcher), self.fs):
             needed |= (await root.needed()).images
         # Making a base image again takes minutes and a network.
         debians = filter(None, map(cache.image_of, base.recipe_keys()))
         return {*needed, *self.builder.images_in_use(), *debians}
 
-    async def _unused(self, cache: BuildCache, before_us: int) -> set[ImageId]:
+    async def _unused(self, cache: BuildCache, before_us: int, days: int) -> set[ImageId]:
         recorded = {row.id for row in await self.store.images.all()}
-        needed = await self._needed(cache)
+        needed = await self._needed(cache, days)
         return await asyncio.to_thread(
             cache.unused, recorded=recorded, needed=needed, before_us=before_us
         )

@@ -63,9 +63,13 @@ class JobDiffs:
             )
         ]
         packages: list[Difference] = []
-        if first.row.layers != second.row.layers:
+        notes = [
+            f"packages are not compared, because the image of {each.title} has expired"
+            for each in both
+            if each.row.layers and await self.store.job_expiry.has_expired(each.row.layers[-1])
+        ]
+        if first.row.layers != second.row.layers and not notes:
             packages = _differences(*[await self._packages(each.row) for each in both])
-        notes: list[str] = []
         code = await self._code(first.row, second.row, who, notes)
         volumes, data = await self._data(first, second, may_use, is_own, notes)
         return JobDiff(

@@ -42,7 +42,7 @@ from hostd.model.job_files import JobFile
 from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.shared.file_names import spell, unspell
 from hostd.store import Store
-from hostd.store.files.attempt_files import ATTEMPTS_KEPT, KEPT_DAYS
+from hostd.store.files.attempt_files import ATTEMPTS_KEPT
 from hostd.store.work.job_records import JobRow
 
 CLASHING = b"hostd-output"
@@ -134,7 +134,7 @@ class JobFiles:
             raise NotFoundError(
                 "; ".join(why) or f"no files of attempt {number} of job {job.id} are kept",
                 hint=f"these attempts have files: {numbers or 'none'}; hostd keeps those of the"
-                f" last {ATTEMPTS_KEPT} earlier attempts and of the longest, for {KEPT_DAYS} days",
+                f" last {ATTEMPTS_KEPT} earlier attempts and of the longest",
             )
         return saved
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access import things
+from hostd.control.jobs.expired_images import refuse_expired_image
 from hostd.control.jobs.ignored_files import IgnoredFiles
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.jobs import Jobs, check_program, refuse_call
@@ -145,7 +146,11 @@ class Provenance:
         template = row.program.template_id
         image = await store.images.find(row.terms.image_id) if row.terms.image_id else None
         is_kept = bool(await store.job_volumes.kept([row.id]))
-        expires_at_us = row.status.ended_at_us + self.config.limits.job_days * DAY_US
+        gone = []
+        if row.layers and await store.job_expiry.has_expired(row.layers[-1]):
+            gone.append("its image has expired, because the job was not kept")
+        days = self.config.limits.job_days
+        expires = days and row.status.ended_at_us and not is_kept
         return JobProvenance(
             id=found.id,
             git=row.program.git,
@@ -153,11 +158,11 @@ class Provenance:
             image_names=list(image.names) if image is not None else [],
             mount_paths=[each.path for each in row.program.mounts],
             volumes=_volume_reads(row, reads),
-            unrecorded=unrecorded(row, reads) + await self._brought_by_locks(found, reads),
+            unrecorded=unrecorded(row, reads) + await self._brought_by_locks(found, reads) + gone,
             changes=await self._changes(found),
             replay_of=row.program.replay_of,
             is_kept=is_kept,
-            expires_at_us=expires_at_us if row.status.ended_at_us and not is_kept else None,
+            expires_at_us=row.status.ended_at_us + days * DAY_US if expires else None,
             command=list(program_of_task(row.program, found.position).command),
             runs=await self._runs(found, row),
             inputs=list(row.program.inputs),
@@ -399,6 +404,7 @@ class Provenance:
                 f"{found.title} cannot be replayed: {unrecorded(row, reads)[0]}",
                 hint="hostctl submit --slurm takes the same script, and records its files",
             )
+        await refuse_expired_image(self.store, found.title, row.layers)
         chosen = replayed_reads(reads)
         needed = {row.layers[-1]: f"its image {row.layers[-1]}", row.layers[0]: "its code"}
         if row.terms.recipe and await self.store.images.find(row.layers[-1]) is not None:

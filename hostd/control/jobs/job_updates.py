@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.control.access.guest_consent import names_of
+from hostd.control.jobs.expired_images import refuse_expired_image
 from hostd.control.jobs.job_views import Found, refuse_unbuilt
 from hostd.control.jobs.job_workspaces import JobWorkspaces, check_volumes_exist
 from hostd.control.jobs.jobs import (
@@ -159,6 +160,8 @@ class JobUpdates:
                 notes += more
             if wanted.takes_workspace:
                 revision = await self._with_workspace(row, revision, notes)
+            if wanted.image_id is None:
+                await refuse_expired_image(self.store, found.title, revision.layers)
             revision = await self._with_code(row, revision, wanted)
             if wanted.source is not None:
                 notes += await self._hidden_code(found, revision)

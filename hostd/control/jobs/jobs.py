@@ -16,6 +16,7 @@ from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.apps.registration import Registration
 from hostd.control.gpus.cuda_reader import CUDAReader
+from hostd.control.jobs.expired_images import refuse_expired_image
 from hostd.control.jobs.job_entrypoint import job_entrypoint
 from hostd.control.jobs.job_layer import JobLayers
 from hostd.control.jobs.job_recipes import JobRecipes, StoredRecipe
@@ -512,6 +513,8 @@ class Jobs:
         Args:
             revise: changes the job in the same step, or raises why it cannot.
         """
+        if revise is None:  # Otherwise the job may be about to get another image.
+            await refuse_expired_image(self.store, found.title, found.row.layers)
         revise = revise or (lambda _jobs, _job: None)
         refuse_call(found, "rerun")
         refuse_template(found, "rerun")

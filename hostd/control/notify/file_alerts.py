@@ -17,11 +17,11 @@ from hostd.errors import Error
 from hostd.ids import new_id
 from hostd.log import get_logger
 from hostd.model import EventInfo
-from hostd.model.conflicts import KEPT_US, VolumeConflict, conflicts_text
+from hostd.model.conflicts import VolumeConflict, conflicts_text
 from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.notifications import Event
-from hostd.workspace.file_warnings import copy_alerts
+from hostd.workspace.file_warnings import LEFT_WARNING_US, copy_alerts
 
 log = get_logger(__name__)
 
@@ -63,7 +63,7 @@ class FileAlerts:
             for kind, text in alerts.items():
                 if (key := f"copy {row.id} {kind}") in self._quiet_until_us:
                     continue
-                quiet_us = STALE_QUIET_US if kind == "stale" else KEPT_US
+                quiet_us = STALE_QUIET_US if kind == "stale" else LEFT_WARNING_US
                 for person in dict.fromkeys((row.owner, *await admins_of(self._store))):
                     event = Event(
                         "unsaved", row.id, row.name, person, text, None, now_us, "workspace"

@@ -11,8 +11,7 @@ from hostd.control.objects.objects import required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.model import DictFound, DictLookup, DictPop, DictPut, Done, Value
-from hostd.store import ClearDict, NoteEntryRead, PopEntry, PutEntries, Store
-from hostd.store.dicts import NOTED_US
+from hostd.store import ClearDict, PopEntry, PutEntries, Store
 
 
 @dataclass(frozen=True)
@@ -24,16 +23,10 @@ class Dicts:
     uploads: Uploads
 
     async def get(self, dict_id: str, wanted: DictLookup) -> DictFound:
-        """Read an entry, which keeps it from expiring."""
-        now_us = self.clock.wall_us()
-        found = await self.store.dicts.entry(dict_id, wanted.key, now_us=now_us)
-        if found is None:
+        """Read an entry."""
+        if (value := await self.store.dicts.value(dict_id, wanted.key)) is None:
             await required(self.store, dict_id, "dict")
-            return DictFound(value=None)
-        if found.used_at_us < now_us - NOTED_US:
-            note = NoteEntryRead(at_us=now_us, dict_id=dict_id, key=wanted.key)
-            await self.store.propose(note)
-        return DictFound(value=found.value)
+        return DictFound(value=value)
 
     async def put(self, dict_id: str, wanted: DictPut) -> Done:
         """Set entries; how many were written."""

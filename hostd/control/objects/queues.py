@@ -26,7 +26,7 @@ class Queues:
 
     async def put(self, queue_id: str, wanted: QueuePut) -> Done:
         """Append items, or wait for room; the length of the queue afterwards."""
-        waiters, partition = self.waiters, wanted.partition
+        waiters, partition, ttl_s = self.waiters, wanted.partition, wanted.partition_ttl_s
         items = tuple(await self.uploads.stored_values(wanted.items))
         full: list[QueueFullError] = []
 
@@ -36,7 +36,7 @@ class Queues:
                 queue_id=queue_id,
                 partition=partition,
                 items=items,
-                ttl_us=round(wanted.partition_ttl_s * 1e6),
+                ttl_us=None if ttl_s is None else round(ttl_s * 1e6),
                 request_id=wanted.request_id,
             )
             try:

@@ -12,7 +12,6 @@ from hostd.control.storage.saves import unsaved_text
 from hostd.errors import NotFoundError
 from hostd.fs import Tree
 from hostd.ids import ImageId
-from hostd.model.conflicts import KEPT_DAYS
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.runtime.volumes.writers.commit_waits import CommitWaits
 from hostd.store import Store
@@ -67,8 +66,8 @@ class VolumeReads:
 
 
 def no_such_conflict(volume: str, conflict_id: int) -> NotFoundError:
-    """Return the error for a conflict that has expired, or never existed."""
+    """Return the error for a conflict that was discarded, or never existed."""
     return NotFoundError(
         f"volume {volume} has no conflict {conflict_id}",
-        hint=f"hostctl volume conflicts {volume} lists those of the last {KEPT_DAYS} days",
+        hint=f"hostctl volume conflicts {volume} lists them",
     )

@@ -180,9 +180,7 @@ class Volumes:
 
     async def discard_conflict(self, conflict_id: int) -> None:
         """Give up the kept copy of a lost file."""
-        await self.store.propose(
-            DropConflicts(at_us=retention_time_us(self.clock.wall_us()), ids=(conflict_id,))
-        )
+        await self.store.propose(DropConflicts(at_us=self.clock.wall_us(), ids=(conflict_id,)))
 
     @repeatable
     async def restore(self, request_id: str, volume_id: str, wanted: VolumeRestore) -> int:

@@ -338,14 +338,18 @@ DESCRIPTIONS = {
         "How many queued or running jobs one user may have. An array counts as one job. Further"
         " jobs are refused."
     ),
-    "limits.job_days": "How many days a finished job is kept, with its files and its log.",
+    "limits.job_days": (
+        "How many days after its end a job is deleted, with its files and its log, unless it is"
+        " kept. 0 means never."
+    ),
     "limits.results_days": (
-        "How many days the results of spawned calls are kept. The record that the call took place"
-        " is kept for at least 30 days."
+        "How many days after a call's end its results and artifacts are deleted. The record of a"
+        " spawned call stays for at least 30 days. 0 means never."
     ),
     "limits.image_days": (
         "How many days after their last use [cached build steps and unnamed images](retention.md)"
-        " are deleted. 0 means never."
+        " are deleted. An ended job that is not kept holds its image and the volume versions that"
+        " it has read for as long. 0 means never."
     ),
     "web.listen": (
         "The address and port of web endpoints. Tunnels listen on the same address. If empty, the"

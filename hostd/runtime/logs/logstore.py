@@ -8,7 +8,7 @@ for the disk; a read first waits for the lines before it. Nothing is synced: log
 last moments in a power cut, never more. The logs of jobs are also saved in the cluster
 (``agent/saved_logs.py``), and are ``spared`` here until they are.
 
-Bounds: a container's log (``bytes_max``, beyond which it rotates), all logs together, their age,
+Bounds: a container's log (``bytes_max``, beyond which it rotates), all logs together, their number,
 the memory of waiting lines, and of each follower. The log of running lasting work counts toward the
 bound of all logs only while the disk is short. Where lines are lost to a bound or to a disk that
 refuses them, a ``system`` line counts them. Ids that come from users are only looked up, they never
@@ -53,8 +53,11 @@ from hostd.runtime.logs.segments import ID, SegmentedLog, find_logs, note_like
 log = get_logger(__name__)
 
 TOTAL_BYTES_MAX = 2**30
-AGE_MAX_US = 7 * 86_400 * 1_000_000
-GONE_HINT = "a host keeps the logs of functions for 7 days, and drops the oldest beyond 1 GiB"
+LOGS_MAX = 100_000
+"""Each log takes memory and time at a daemon's start, however short it is."""
+GUEST_AGE_MAX_US = 7 * 86_400 * 1_000_000
+"""A guest has passed its lines on to the lab, and is not told when a job is purged."""
+GONE_HINT = "a host drops the oldest logs of functions beyond 1 GiB or 100,000 containers"
 GATHER_S = 0.05
 """How long lines wait for others before they are written; followers get them at once."""
 WAITING_BYTES_MAX = 64 * 2**20
@@ -233,6 +236,7 @@ class LogStore:
         total_bytes_max: int = TOTAL_BYTES_MAX,
         clock: Clock | None = None,
         spares_found: bool = False,
+        age_max_us: int | None = None,
     ) -> None:
         """With ``spares_found``, the files of earlier daemons begin as ``spared``."""
         self.spared: set[str] = set()
@@ -247,6 +251,7 @@ class LogStore:
         self._directory = directory
         self._bytes_max = bytes_max
         self._total_bytes_max = total_bytes_max
+        self._age_max_us = age_max_us
         self._clock: Clock = clock or SystemClock()
         self._sources: OrderedDict[str, _Source] = OrderedDict()
         """By container id, those that ended first before later ones."""
@@ -535,11 +540,14 @@ class LogStore:
     def _prune(self) -> None:
         """Give up the oldest ended logs beyond the limits."""
         self._since_prune = 0
-        oldest_us = retention_time_us(self._clock.wall_us()) - AGE_MAX_US
+        oldest_us = 0
+        if self._age_max_us is not None:
+            oldest_us = retention_time_us(self._clock.wall_us()) - self._age_max_us
         for container_id, source in list(self._sources.items()):
             if source.is_live or container_id in self.spared:
                 continue
-            if not self._is_over_bound() and source.touched_us >= oldest_us:
+            is_too_much = self._is_over_bound() or len(self._sources) > LOGS_MAX
+            if not is_too_much and source.touched_us >= oldest_us:
                 break
             self._give_up(container_id)
 

@@ -1,7 +1,7 @@
 """Writable layers that can never be saved: they stay in ``data_dir/unsaved`` for an admin.
 
-Each is deleted ``limits.job_days`` after a daemon first saw it, and ``doctor`` names it until then.
-That time is in a file beside the layer.
+``doctor`` names them. If the lab has set ``limits.job_days``, each is deleted so long after a
+daemon first saw it. That time is in a file beside the layer.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def expire_unsaved(data_dir: Path, *, now_us: int, days: int) -> None:
         seen = mark.read_text() if mark.exists() else ""
         if not seen.isdigit():
             mark.write_text(str(now_us))
-        elif retention_time_us(now_us) - int(seen) > days * DAY_US:
+        elif days and retention_time_us(now_us) - int(seen) > days * DAY_US:
             log.warning("unsaved files deleted after limits.job_days", path=str(layer))
             shutil.rmtree(layer)
     for mark in (data_dir / DIRECTORY).glob(f"*{SEEN_SUFFIX}"):
@@ -96,10 +96,13 @@ def check_unsaved(config: Config) -> DoctorCheck:
         return DoctorCheck(id="unsaved", status="ok", found="all work could save its files")
     names = ", ".join(each.name for each in layers[:3]) + ", …" * (len(layers) > 3)
     mib = sum(map(used_bytes, layers)) / 2**20
+    why = "no other copy of them exists"
+    if days := config.limits.job_days:
+        why = f"they are deleted after {days} days (limits.job_days)"
     return DoctorCheck(
         id="unsaved",
         status="warn",
         found=f"{mib:,.0f} MiB that could not be saved are in {layers[0].parent}: {names}",
-        why=f"they are deleted after {config.limits.job_days} days (limits.job_days)",
+        why=why,
         fix="give them to their owners (hostctl explain NAME), then delete the directories",
     )

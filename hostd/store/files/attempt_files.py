@@ -1,7 +1,7 @@
 """The files that each attempt of a job has left, so that a restart destroys nothing.
 
-A task's present files are in ``job_tasks``. Those of an earlier attempt stay here for
-``KEPT_DAYS`` after the next attempt's start: of the last ``ATTEMPTS_KEPT``, and of the longest.
+A task's present files are in ``job_tasks``. Those of an earlier attempt stay here as long as
+the job does: of the last ``ATTEMPTS_KEPT``, and of the longest.
 
 The commands of ``jobs.py`` are older than this table. So they write to it only once the state has
 its schema, which all hosts learn at the same place in the log.
@@ -17,7 +17,6 @@ from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
-KEPT_DAYS: Final = 14
 ATTEMPTS_KEPT: Final = 3
 TABLES = """
 CREATE TABLE attempt_files (
@@ -34,11 +33,6 @@ END;
 _JOINED = "attempt_files JOIN job_attempts a USING (container_id)"
 _SAME_TASK = "(later.job_id, later.position) = (a.job_id, a.position) AND later.number > a.number"
 SAME_ATTEMPT: Final = "(peer.job_id, peer.position, peer.number) = (a.job_id, a.position, a.number)"
-_EXPIRED = f"""
-SELECT a.container_id FROM job_attempts later CROSS JOIN job_attempts a
-WHERE later.number > 1 AND later.started_at_us < ? AND {_SAME_TASK}
-AND a.container_id IN (SELECT container_id FROM attempt_files) AND a.job_id NOT IN kept_jobs
-"""  # noqa: S608 - constants
 _STILL_CURRENT = f"""
 SELECT job_id, position, rank FROM job_attempts a WHERE container_id = ? AND (ended_at_us = 0 OR (
     NOT EXISTS (SELECT 1 FROM job_attempts later WHERE {_SAME_TASK}
@@ -61,12 +55,6 @@ class SaveLateFiles(Change, frozen=True, kw_only=True):
     """The layer was found after a reboot, so the save before it is kept too."""
     is_apart: bool = False
     """The layer has ignored fsync, so no attempt starts from it."""
-
-
-class ExpireAttemptFiles(Change, frozen=True, kw_only=True):
-    """Let go of the files of the attempts whose successors have started before a time."""
-
-    before_us: int
 
 
 def record_files(
@@ -167,12 +155,7 @@ def set_task_files(db: sqlite3.Connection, container_id: str, layer: ImageId, at
     db.execute(sql, (at_us, container_id))
 
 
-def _expire(db: sqlite3.Connection, _index: int, command: ExpireAttemptFiles) -> None:
-    sql = f"DELETE FROM attempt_files WHERE container_id IN ({_EXPIRED})"  # noqa: S608
-    db.execute(sql, (command.before_us,))
-
-
-DOMAIN = Domain(tables=TABLES, commands={SaveLateFiles: _save_late, ExpireAttemptFiles: _expire})
+DOMAIN = Domain(tables=TABLES, commands={SaveLateFiles: _save_late})
 
 
 class LeftFiles(NamedTuple):
@@ -209,7 +192,3 @@ class AttemptFiles:
             " USING (container_id) WHERE NOT is_settled AND checkpoint_at_us > 0"
         )
         return {row[0]: row[1] for row in rows}
-
-    async def has_expired(self, before_us: int) -> bool:
-        """Return whether ``ExpireAttemptFiles`` would delete anything."""
-        return bool(await self._reader.rows(f"{_EXPIRED} LIMIT 1", (before_us,)))

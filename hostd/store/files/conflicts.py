@@ -18,7 +18,6 @@ import msgspec
 from hostd.ids import ImageId
 from hostd.model.conflicts import (
     COLLISIONS,
-    KEPT_US,
     PATHS_NAMED,
     RECOVERY,
     ConflictKind,
@@ -31,8 +30,6 @@ from hostd.store.reading import Reader
 
 AUTHORS_MAX, PRUNED_EVERY = 20_000, 100
 """A volume keeps so many rows of ``volume_authors``. That is enforced once in so many versions."""
-
-_EXPIRED = f"at_us <= ? AND kind NOT IN {COLLISIONS}"
 
 TABLES = """
 CREATE TABLE volume_authors (
@@ -122,7 +119,7 @@ class RecordConflicts(Change, frozen=True, kw_only=True):
 
 
 class DropConflicts(Change, frozen=True, kw_only=True):
-    """Drop these conflicts, and all whose time is over."""
+    """Drop these conflicts."""
 
     ids: tuple[int, ...] = ()
 
@@ -215,11 +212,8 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordConflicts) -> No
 
 
 def _drop(db: sqlite3.Connection, _index: int, command: DropConflicts) -> None:
-    db.execute(
-        f"DELETE FROM volume_conflicts WHERE ({_EXPIRED})"  # noqa: S608 - a constant
-        " OR id IN (SELECT value FROM json_each(?))",
-        (command.at_us - KEPT_US, _json(command.ids)),
-    )
+    sql = "DELETE FROM volume_conflicts WHERE id IN (SELECT value FROM json_each(?))"
+    db.execute(sql, (_json(command.ids),))
 
 
 def _json(value: object) -> str:
@@ -316,11 +310,6 @@ class Conflicts:
             groups[-1].latest.append(_conflict(columns))
         return groups
 
-    async def has_expired(self, now_us: int) -> bool:
-        """Return whether the time of any conflict is over."""
-        sql = f"SELECT 1 FROM volume_conflicts WHERE {_EXPIRED} LIMIT 1"  # noqa: S608
-        return bool(await self._reader.rows(sql, (now_us - KEPT_US,)))
-
     async def _select(self, where: str, *values: object) -> list[VolumeConflict]:
         sql = f"SELECT {_COLUMNS} FROM {_JOINED} WHERE {where}"  # noqa: S608
         return [_conflict(row) for row in await self._reader.rows(sql, values)]
@@ -339,5 +328,4 @@ def _conflict(row: Sequence[Any]) -> VolumeConflict:
         written_by=_decode_author(loser),
         lost_to=_decode_author(winner),
         at_us=at_us,
-        expires_at_us=None if kind in COLLISIONS else at_us + KEPT_US,
     )

@@ -166,8 +166,8 @@ def test_an_admin_changes_and_resets_a_setting_whose_value_stays_text(tab, host)
     expect(press("mail.user", "Reset")).to_contain_text("default")
     expect(press("limits.results_days", "Change", "4w")).to_contain_text("(command line): 14")
     assert re.search(r"results_days +28 ", host.hostctl("cluster", "settings").stdout)
-    press("limits.job_days", "Change", "0")
-    expect(page.get_by_role("alert")).to_contain_text("expected 1 to 3650")
+    press("limits.job_days", "Change", "3651")
+    expect(page.get_by_role("alert")).to_contain_text("expected 0 to 3650")
     one.wrong.clear()  # The browser notes the refusal.
 
 

@@ -104,7 +104,7 @@ def test_a_job_is_kept_and_compared(tab, diverged):
     page = tab(bypass_csp=True).open("/jobs/rates")
     page.get_by_role("button", name="Keep").click()
     expect(page.locator(".facts").first).to_contain_text("never: it is kept")
-    act(page, "Let expire")
+    act(page, "Stop keeping")
     page.get_by_role("link", name="Compare").click()
     page.get_by_label("Add a job").select_option(diverged)
     expect(page.locator("tbody tr").last).to_contain_text("odd *")

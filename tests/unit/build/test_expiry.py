@@ -61,6 +61,7 @@ async def test_images_expire_only_by_uses_that_were_recorded(
 
     store = SimpleNamespace(
         images=SimpleNamespace(layers=lambda: answer(rows), all=lambda: answer([])),
+        job_expiry=SimpleNamespace(is_due=lambda _: answer(False)),
         propose=lambda command: answer(proposed.append(command)),
     )
     expiry = with_parts(
@@ -83,6 +84,8 @@ def test_unsaved_files_are_named_by_doctor_for_the_whole_period_and_then_deleted
     for day in (1_000, 1_030):
         expire_unsaved(tmp_path, now_us=day * DAY_US, days=30)
         assert "ct-1" in check_unsaved(config).found
+    expire_unsaved(tmp_path, now_us=2_000 * DAY_US, days=0)
+    assert layer.exists()
     expire_unsaved(tmp_path, now_us=1_031 * DAY_US, days=30)
     assert (list(layer.parent.iterdir()), check_unsaved(config).status) == ([], "ok")
 

@@ -58,7 +58,7 @@ def test_value_takes_effect_at_once_survives_a_restart_and_can_be_unset(host, cl
     host.restart()
     assert host.parts.config.limits.job_days == 84
     cluster("unset", "limits.job_days")
-    assert host.parts.config.limits.job_days == 30
+    assert host.parts.config.limits.job_days == 0
 
 
 @pytest.mark.parametrize(("key", "value"), [("limits.job_hours_max", "48"), ("slurm", "on")])
@@ -81,7 +81,7 @@ def test_functions_are_preempted_only_while_both_switches_are_on(host, cluster):
 def test_wrong_keys_and_values_are_refused_with_the_reason(host, cluster):
     for key, value, reason in [
         ("limits.job_day", "3", "did you mean limits.job_days?"),
-        ("limits.job_days", "0", "expected 1 to 3650"),
+        ("limits.job_days", "3651", "expected 0 to 3650"),
         ("limits.job_days", "6m", "minutes or months"),
         ("limits.results_days", "1y 6M", "minutes or months"),
         ("limits.image_days", "6:00", "less than a day"),
@@ -179,7 +179,7 @@ def test_nothing_expires_until_every_member_has_reported(host):
     assert host.do(settings.retention_days("limits.job_days")) is None
     assert "settings of gpu2 are unknown" in host.do(settings.findings())[0].found
     host.do(store.propose(ReportHostSettings(at_us=1, host_id="ho-older", report=HostReport())))
-    assert host.do(settings.retention_days("limits.job_days")) == 30
+    assert host.do(settings.retention_days("limits.job_days")) == 0
 
 
 def reported(days=None, **options):
@@ -232,15 +232,15 @@ def old_results(host):
 
 
 def test_a_shorter_retention_says_what_it_deletes(cluster, old_results):
-    assert "deletes" not in cluster("set", "limits.job_days", "90")
-    assert "of 0 finished jobs" in cluster("unset", "limits.job_days")
+    assert "of 0 finished jobs" in cluster("set", "limits.job_days", "90")
+    assert "deletes" not in cluster("unset", "limits.job_days")
     assert "of 2 finished jobs" in cluster("set", "limits.job_days", "4")
     assert "results of 1 call " in cluster("set", "limits.results_days", "4")
     assert "deletes" not in cluster("set", "limits.image_days", "0")
     assert "deletes 0 of the unused images" in cluster("set", "limits.image_days", "90")
 
 
-@pytest.mark.parametrize(("answer", "days"), [("n", 30), ("y", 4)])
+@pytest.mark.parametrize(("answer", "days"), [("n", 0), ("y", 4)])
 def test_a_terminal_is_asked_before_results_go(
     host, cluster, old_results, monkeypatch, answer, days
 ):
@@ -259,8 +259,8 @@ def test_events_have_the_old_and_the_new_value_but_no_login(cluster, capsys):
     cluster("set", "slurm", "on")
     run_command_line(["events", "-o", "json"])
     assert {each["text"] for each in json.loads(capsys.readouterr().out)["items"]} == {
-        "changed the setting limits.job_days: value from 30 to 84",
-        "unset the setting limits.job_days: value from 84 to 30",
+        "changed the setting limits.job_days: value from 0 to 84",
+        "unset the setting limits.job_days: value from 84 to 0",
         'changed the setting mail.user: value from "" to (hidden)',
         'changed the setting mail.password: value from "" to (hidden)',
         "changed the cluster's policy: slurm from off to on",

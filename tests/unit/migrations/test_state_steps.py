@@ -164,6 +164,26 @@ def test_only_a_sandbox_without_an_attempt_is_ended(old):
     assert old.migrated("SELECT id FROM sandboxes WHERE ended_at_us IS NULL") == [("sb-runs",)]
 
 
+def test_queued_items_lose_their_expiry_and_empty_partitions_keep_it(old):
+    old.add("queue_partitions", queue_id="qu-1", partition="a", first=1, next=3, expires_at_us=7)
+    old.add("queue_partitions", queue_id="qu-1", partition="b", first=3, next=3, expires_at_us=7)
+    sql = "SELECT expires_at_us FROM queue_partitions ORDER BY partition"
+    assert old.migrated(sql) == [(2**62,), (7,)]
+
+
+def test_snapshots_lose_only_the_default_expiry(old):
+    day_us = 86_400 * 10**6
+    for name, days in (("im-default", 30), ("im-chosen", 10), ("im-of-memory", 30)):
+        old.add("images", id=name, created_at_us=5 * 10**6, expires_at_us=days * day_us)
+    old.add("memory_snapshots", id="sn-1", snapshot='{"request": {"image_id": "im-of-memory"}}')
+    assert old.migrated("SELECT id FROM images WHERE expires_at_us = 1 << 62") == [("im-default",)]
+
+
+@pytest.mark.parametrize("kind", ["NoteEntryRead", "DropUnusedEntries", "ExpireAttemptFiles"])
+def test_a_logged_command_of_an_expiry_that_is_gone_has_no_effect(kind):
+    assert commands.translated(msgspec.json.encode({"kind": kind, "at_us": 1})) is None
+
+
 def test_a_command_that_raised_the_schema_has_no_effect():
     assert commands.translated(b'{"kind":"RaiseSchema","at_us":1,"version":8}') is None
 

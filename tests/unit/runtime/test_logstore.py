@@ -33,12 +33,15 @@ async def opened(tmp_path: Path) -> AsyncIterator[Opener]:
     """Opens stores on one directory; closes them in the end."""
     stores: list[LogStore] = []
 
-    def open_store(*, bytes_max: int = 10_000_000, total_bytes_max: int = 10**9) -> LogStore:
+    def open_store(
+        *, bytes_max: int = 10_000_000, total_bytes_max: int = 10**9, age_max_us: int | None = None
+    ) -> LogStore:
         store = LogStore(
             tmp_path / "logs",
             bytes_max=bytes_max,
             total_bytes_max=total_bytes_max,
             clock=VirtualClock(),
+            age_max_us=age_max_us,
         )
         stores.append(store)
         return store
@@ -358,18 +361,19 @@ async def test_live_logs_share_the_space_when_it_is_all_theirs(
     assert store.statistics().dropped > 0
 
 
-async def test_logs_older_than_a_week_go_at_the_next_start(
+async def test_old_logs_go_at_the_next_start_only_on_a_guest(
     opened: Opener, times: Iterator[int], tmp_path: Path
 ) -> None:
     store = opened()
     for source in (ONE, TWO):
         store.append(line("x", next(times), source=source, call=CALL), APP)
     store.close()
-    old_s = (NOW_US - logstore.AGE_MAX_US) / 1e6 - 60
+    old_s = (NOW_US - logstore.GUEST_AGE_MAX_US) / 1e6 - 60
     os.utime(tmp_path / "logs" / APP / f"{ONE}.jsonl", (old_s, old_s))
     fresh_s = NOW_US / 1e6
     os.utime(tmp_path / "logs" / APP / f"{TWO}.jsonl", (fresh_s, fresh_s))
-    again = opened()
+    assert await texts(opened(), ONE) == ["x"]
+    again = opened(age_max_us=logstore.GUEST_AGE_MAX_US)
     with pytest.raises(NotFoundError):
         await texts(again, ONE)
     assert await texts(again, CALL) == ["x"]

@@ -12,7 +12,7 @@ from hostd.control.notify.file_alerts import FileAlerts
 from hostd.fs import directory, symlink, whiteout
 from hostd.fs.saving.merging import Merge
 from hostd.fs.tree import blob_file
-from hostd.model.conflicts import KEPT_US, VolumeAuthor
+from hostd.model.conflicts import VolumeAuthor
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.volumes import volumes
 from hostd.runtime.volumes.commit_record import LOST_MAX
@@ -171,10 +171,10 @@ def test_a_copy_outlasts_a_prune_an_undone_deletion_and_any_time(own, volume):
     (image,) = own.do(volume.store.conflicts.images(volume.id))
     author = VolumeAuthor(container_id="ct-eve")
     own.do(own.parts.volumes.keep_refused(volume.id, folder(g=file("large")), author))
-    for own.clock.ahead_us, count in ((KEPT_US - 10**9, 2), (KEPT_US, 1)):
-        own.do(Housekeeper(volume.store, own.clock).sweep())
-        assert image in own.do(volume.store.mentions.all(uploads_since_us=0)).images
-        assert len(volume.parties()) == count
+    own.clock.ahead_us = 730 * 86_400 * 10**6
+    own.do(Housekeeper(volume.store, own.clock).sweep())
+    assert image in own.do(volume.store.mentions.all(uploads_since_us=0)).images
+    assert len(volume.parties()) == 2
 
 
 def test_the_loser_is_notified_once_also_by_a_new_leader(own, volume):

@@ -12,8 +12,6 @@ import hostd
 from hostd.cli.group import run_command_line
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, SerializationError
 from hostd.sdk.client import Client
-from hostd.store import DropUnusedEntries
-from hostd.store.dicts import UNUSED_US_MAX
 from tests.state_host import StateHost
 
 pytestmark = pytest.mark.usefixtures("host")
@@ -62,15 +60,6 @@ def test_one_of_many_puts_if_absent(shared):
         won = list(pool.map(lambda i: shared.put("lock", i, skip_if_exists=True), range(8)))
     assert sorted(won) == [False] * 7 + [True]
     assert shared["lock"] == won.index(True)
-
-
-def test_unused_entries_end_after_seven_days(shared, host):
-    shared["old"] = 1
-    store = host.parts.store
-    later_us = host.clock.wall_us() + UNUSED_US_MAX + 1
-    assert host.do(store.dicts.length(shared.object_id, now_us=later_us)) == 0
-    host.do(store.propose(DropUnusedEntries(at_us=later_us)))
-    assert "old" not in shared
 
 
 def test_names_and_their_errors():

@@ -16,7 +16,8 @@ import hostd
 from hostd.errors import InvalidError
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
-from hostd.store.queues import ITEMS_MAX
+from hostd.store.housekeeping import Housekeeper
+from hostd.store.queues import ITEMS_MAX, ReturnItems, TakeItems
 
 pytestmark = pytest.mark.usefixtures("host")
 
@@ -154,6 +155,35 @@ def test_wrong_timeouts_are_refused(items, timeout):
     for call in (items.get, lambda timeout: items.put(1, timeout=timeout)):
         with pytest.raises(InvalidError, match="timeout is"):
             call(timeout=timeout)
+
+
+def days_pass(own, days):
+    own.clock.ahead_us += days * 86_400 * 10**6
+    own.do(Housekeeper(own.parts.store, own.clock).sweep())
+
+
+def test_items_stay_until_they_are_taken_unless_the_caller_has_set_a_limit(own):
+    items = hostd.Queue.from_name("q", create_if_missing=True)
+    items.put_many([1, 2])
+    items.put(3, partition="limited", partition_ttl=30 * 86_400)
+    days_pass(own, 29)
+    assert (items.get(), items.len(total=True)) == (1, 2)
+    days_pass(own, 700)
+    assert (items.get(), items.len(total=True)) == (2, 0)
+
+
+def test_only_empty_partitions_give_their_places_back(own, monkeypatch):
+    monkeypatch.setattr("hostd.store.queues.PARTITIONS_MAX", 2)
+    items = hostd.Queue.from_name("q", create_if_missing=True)
+    for partition in ("emptied", "returned"):
+        items.put(1, partition=partition)
+    items.get(partition="emptied")
+    same = {"queue_id": items.object_id, "partition": "returned", "request_id": "r"}
+    for command in (TakeItems, ReturnItems):
+        own.do(own.parts.store.propose(command(at_us=own.clock.wall_us(), **same)))
+    days_pass(own, 2)
+    items.put(1, partition="new")
+    assert items.len(total=True) == 2
 
 
 @pytest.mark.parametrize("ttl", [0, -1, float("nan"), float("inf")])

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from hostd.store.files.attempt_files import AttemptFiles, ExpireAttemptFiles, SaveLateFiles
+from hostd.store.files.attempt_files import AttemptFiles, SaveLateFiles
 from hostd.store.work.job_records import JobRecords
 from hostd.store.work.jobs import (
     AttemptEnd,
@@ -51,16 +51,6 @@ def test_the_last_attempts_and_the_longest_keep_their_files():
     for number in range(1, 10):
         task.run(number, duration_us=50 if number == 2 else 1)
     assert list(task.kept()) == [2, 6, 7, 8, 9]
-
-
-def test_files_expire_by_the_start_of_the_next_attempt():
-    task = Task()
-    for number in (1, 2, 3):
-        task.run(number)
-    task.lab.apply(ExpireAttemptFiles(at_us=1, before_us=250))
-    assert list(task.kept()) == [2, 3]
-    task.lab.apply(ExpireAttemptFiles(at_us=1, before_us=10_000))
-    assert list(task.kept()) == [3]
 
 
 @pytest.mark.parametrize(

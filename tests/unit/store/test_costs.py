@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 
 from hostd.store import History, schema
-from hostd.store.dicts import UNUSED_US_MAX, Dicts
+from hostd.store.dicts import Dicts
 from hostd.store.work.job_records import JobRecords
 from tests.support.databases import in_memory
 
@@ -44,13 +44,13 @@ def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
     steps = []
     for size in SIZES:
         reader = Counting(db := state())
-        put = "INSERT INTO dict_entries VALUES (NULL, ?, ?, x'', NULL, ?)"
-        db.executemany(put, (("di-1", b"%d" % n, 9) for n in range(size)))
-        db.executemany(put, [("di-1", b"old", 1), ("di-1", b"new", 9), ("di-2", b"other", 1)])
+        put = "INSERT INTO dict_entries VALUES (NULL, ?, ?, x'', NULL)"
+        db.executemany(put, (("di-1", b"%d" % n) for n in range(size)))
+        db.executemany(put, [("di-1", b"old"), ("di-1", b"new"), ("di-2", b"other")])
         db.execute("DELETE FROM dict_entries WHERE key IN (x'30', x'31')")
-        assert asyncio.run(Dicts(reader).length("di-1", now_us=UNUSED_US_MAX + 5)) == size - 1
+        assert asyncio.run(Dicts(reader).length("di-1")) == size
         steps.append(reader.steps)
-        assert asyncio.run(Dicts(reader).length("di-3", now_us=0)) == 0
+        assert asyncio.run(Dicts(reader).length("di-3")) == 0
     assert steps[0] == steps[1]
 
 

@@ -90,8 +90,8 @@ export function ResultActions({ job, record }) {
   if (job.schedule) return null;
   return html`<a class="button" href=${`/compare?jobs=${job.id}`}>Compare</a>
     ${record?.is_kept
-      ? html`<${Action} text="Let expire" ...${keep} what=${`Let ${thing} expire?`}
-          consequence="If it is older than the lab keeps jobs, it is deleted soon with its files."
+      ? html`<${Action} text="Stop keeping" ...${keep} what=${`Stop keeping ${thing}?`}
+          consequence="Its image and the volume versions that it has read may then expire. If the lab limits the age of jobs, so may the job with its files."
           command=${`hostctl job keep --undo ${id}`} done=${`${job.name} is no longer kept`} />`
       : html`<${Action} text="Keep" ...${keep} done=${`${job.name} is kept`} />`}`;
 }
