@@ -14,6 +14,7 @@ from hostd.migrations.state import (
     collisions,
     grants,
     job_calls,
+    lasting_data,
     members,
     rented_work,
     volume_history,
@@ -115,3 +116,4 @@ def migrate(db: sqlite3.Connection) -> None:
     collisions.migrate(db)
     volume_history.migrate(db)
     volume_locks.migrate(db)
+    lasting_data.migrate(db)
