@@ -1352,6 +1352,7 @@ class Policy(TypedDict):
     preemption: bool
     slurm: bool
     function_preemption: bool
+    is_paused: bool
 
 class Pool(TypedDict):
     name: str
@@ -1454,6 +1455,30 @@ class PruneReply(TypedDict):
     steps: int
     freed_bytes: dict[str, int | None]
     dry_run: bool
+
+class PurgePreview(TypedDict):
+    items: list[PurgeableJob]
+    freed_bytes: int
+    spared: int
+
+class PurgeableCall(TypedDict):
+    id: str
+    function: str
+    ended_at_us: int
+    size_bytes: int
+
+class PurgeableJob(TypedDict):
+    id: str
+    name: str
+    owner: str
+    state: Literal["cancelled", "failed", "held", "queued", "running", "succeeded"]
+    ended_at_us: int
+    size_bytes: int
+
+class PurgedCalls(TypedDict):
+    items: list[PurgeableCall]
+    total: int
+    size_bytes: int
 
 class QueueItems(TypedDict):
     items: list[Value]
@@ -1917,7 +1942,6 @@ class VolumeConflict(TypedDict):
     written_by: VolumeAuthor
     lost_to: VolumeAuthor
     at_us: int
-    expires_at_us: int | None
 
 class VolumeDone(TypedDict):
     version: int
