@@ -3,6 +3,9 @@
 A root is in use when a process of another mount namespace has it, as containers do at ``/``, or
 when it cannot be unmounted, because somebody has a file, or a directory, open there. A mount at its
 own place in a copy of this namespace, as services of systemd have, is no use.
+
+Everything also stays while a root has files that are not saved, however long that takes. The next
+daemon saves them through these mounts, and would otherwise take their work for lost.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from pathlib import Path
 from hostd.fs import mounting
 from hostd.fs.changing import notes
 from hostd.fs.mounting import MountEntry
+from hostd.fs.saving.layer_record import LayerRecord
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -25,6 +29,8 @@ def clear(run_dir: Path) -> bool:
     """Take the mount at <run_dir>/fs away with all that was made on it, unless somebody uses it."""
     own = run_dir / "fs"
     roots = [entry for entry in mounting.mount_entries() if _is_on(entry, own)]
+    if any(map(_has_unsaved_files, roots)):
+        return False
     # Containers have changing directories without an overlay.
     bound = mounting.mounts_below(own) if any((run_dir / notes.TOP).glob("*")) else []
     if _is_used_elsewhere([*roots, *bound]) or not all(_unmount(root.path) for root in roots):
@@ -44,6 +50,11 @@ def _is_on(entry: MountEntry, own: Path) -> bool:
         return False
     layers = mounting.overlay_layers(entry)
     return any(own in path.parents for path in (*layers.lower, *layers.data))
+
+
+def _has_unsaved_files(root: MountEntry) -> bool:
+    upper = mounting.overlay_layers(root).upper
+    return upper is not None and LayerRecord(upper).exists()
 
 
 def _unmount(root: Path) -> bool:

@@ -91,7 +91,7 @@ from hostd.runtime.logs.logread import Lines
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
 from hostd.runtime.saving.source import record_layer
-from hostd.runtime.spec import ContainerSpec
+from hostd.runtime.spec import ContainerExit, ContainerSpec
 from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
@@ -112,6 +112,8 @@ START_AGAIN_S = 5.0
 """The pause after a start that has failed because a holder of the job's data is away."""
 READ_LOG_TIMEOUT_S = 5.0
 """A slow disk may cost an end its quotation, but must not keep the allocation."""
+EXIT_SEEN_S = 1.0
+"""The loop sees the end of an adopted container's zombie well within this time."""
 _JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeniedError)
 
 
@@ -143,6 +145,18 @@ class Jobs:
         row = await self.store.jobs.attempt(saved.held.id)
         job = await self.store.jobs.get(row.job_id) if row is not None else None
         return None if row is None or job is None else JobAttempt(self, job, row, saved)
+
+
+async def _exit_of_adopted(container: Container) -> ContainerExit | None:
+    """Return how a container has ended before its adoption, or None if it still runs."""
+    has_ended = asyncio.Event()
+    container.when_ended(has_ended.set)
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(has_ended.wait(), EXIT_SEEN_S)
+    if container.is_running:
+        return None
+    container.when_output_drained(container.drain_output)
+    return await container.wait()
 
 
 class JobAttempt(Attempt, Workload):
@@ -683,14 +697,35 @@ class JobAttempt(Attempt, Workload):
             self._parts.reports.begun(self.id, kept.began_at_us)
         if not self._parts.allocations.runtime.has(self.id):
             allocation.adopt_files()
-            return kept.end or self._ended("lost", "ended while hostd was away; it is unknown how")
+            return kept.end or self._ended_unseen(kept)
         try:
-            await allocation.adopt(kept.container, self, has_mounts=bool(self._job.program.mounts))
+            has_mounts = bool(self._job.program.mounts)
+            container = await allocation.adopt(kept.container, self, has_mounts=has_mounts)
         except Error as error:
             return kept.end or self._ended("interrupted", f"was interrupted: {error.text}")
+        if kept.end is not None:
+            return kept.end
+        if kept.template is not None and not kept.container.is_held:
+            # The shim has killed it, but its template has stayed for the exit of another copy.
+            exited = await _exit_of_adopted(container)
+            if exited is not None and exited.status == 128 + signal.SIGKILL:
+                return self._ended_unseen(kept)
         if not kept.began_at_us:
-            return self._ended("interrupted", "was interrupted by a restart of hostd at its start")
-        return kept.end
+            # The daemon has gone just before or just after it let the command run.
+            has_run = container.others() or await _exit_of_adopted(container)
+            if kept.template is not None or not has_run:
+                reason = "was interrupted by a restart of hostd at its start"
+                return self._ended("interrupted", reason)
+            kept.began_at_us = self._row.started_at_us
+            self._keep()
+            self._parts.reports.begun(self.id, kept.began_at_us)
+        return None
+
+    def _ended_unseen(self, kept: KeptAttempt) -> AttemptEnd:
+        """Name the end of an attempt without an exit status. A stop that it has got decides it."""
+        if kept.stop is not None and (kept.is_signalled or kept.is_killed):
+            return self._ended(kept.stop.outcome, kept.stop.reason)
+        return self._ended("lost", "ended while hostd was away; it is unknown how")
 
     # --- while it runs ---------------------------------------------------------------------------
 

@@ -32,10 +32,8 @@ SEND_TIMEOUT_S = 2.0
 _HIDE = 'mount -t tmpfs none "$0" && exec "$@"'
 HIDING = ("unshare", "-m", "--propagation=slave", "sh", "-c", _HIDE)
 """``shim_program.hiding`` as a command. The path and the program follow."""
-HELD_CONTAINERS = "container/"
-"""With its id, the name of a container that has ``ContainerSpec.is_held``."""
-HELD_SECRETS = "secrets/"
-"""With its id, the name of the secrets that are hidden in a container's output."""
+HELD_CONTAINERS = shim_program.HELD_CONTAINERS
+HELD_SECRETS = shim_program.HELD_SECRETS
 HELD_FOR_HOST = "host/"
 """Begins the name of what belongs to no container, and is taken over by the part that held it."""
 

@@ -20,6 +20,8 @@ never change their meaning.
                                  then ["", own pid]
 
 When no daemon was there for SECONDS, the shim kills the processes whose pidfds it holds, and ends.
+But while it holds a job that had exited by then, it waits for the next daemon without a limit,
+because nothing else has that job's exit status and last output.
 """
 
 import contextlib
@@ -31,6 +33,7 @@ import select
 import signal
 import socket
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -41,6 +44,12 @@ MESSAGE_BYTES_MAX = 65_536
 DESCRIPTORS_MAX = 8
 PR_SET_CHILD_SUBREAPER = 36
 CLONE_NEWNS, MS_REC, MS_SLAVE = 0x20000, 0x4000, 0x80000
+HELD_CONTAINERS = "container/"
+"""With its id, the name of a job's container. Its first descriptor is a pidfd of its PID 1."""
+HELD_SECRETS = "secrets/"
+"""With its id, the name of the secrets that are hidden in a container's output."""
+EXIT_WAIT_S = 2.0
+"""How long processes get to end after a signal."""
 
 
 def receive(connection: socket.socket) -> tuple[bytes, list[int]]:
@@ -108,12 +117,51 @@ class Holdings:
                 os.waitpid(pid, 0)
                 del self._zombies[pid]
 
-    def kill_all(self) -> None:
-        """Kill the processes whose pidfds are held."""
-        for _, fds in self.held.values():
-            for fd in fds:
-                with contextlib.suppress(OSError):  # Most are something else.
-                    libc.pidfd_send_signal(fd, signal.SIGKILL)
+    def give_up(self) -> None:
+        """Kill the processes whose pidfds are held, and drop all but the jobs that have exited."""
+        inits = {n: fds[0] for n, (_, fds) in self.held.items() if n.startswith(HELD_CONTAINERS)}
+        # The daemon stops the init of a job that it signals, which then cannot pass a status on.
+        _signal_and_wait([fd for fd in inits.values() if _is_stopped(fd)], signal.SIGCONT)
+        exited = [name for name, pidfd in inits.items() if _has_exited(pidfd)]
+        secrets = [HELD_SECRETS + name.removeprefix(HELD_CONTAINERS) for name in exited]
+        kept = {name: self.held.pop(name) for name in (*exited, *secrets) if name in self.held}
+        # A template has the zombies of its copies, so it stays with them.
+        spared = {0, *(_pid_of(fd) for _, fds in kept.values() for fd in fds)}
+        dropped = [fd for _, fds in self.held.values() for fd in fds]
+        _signal_and_wait([fd for fd in dropped if _pid_of(fd) not in spared], signal.SIGKILL)
+        for fd in dropped:
+            os.close(fd)
+        self.held, self._spawning = kept, set()
+        self._reap()
+
+
+def _pid_of(fd: int) -> int:
+    """Return the process of a pidfd, or 0 for any other descriptor."""
+    lines = Path(f"/proc/self/fdinfo/{fd}").read_text().splitlines()
+    return next((int(line.split()[1]) for line in lines if line.startswith("Pid:")), 0)
+
+
+def _is_stopped(pidfd: int) -> bool:
+    try:
+        status = Path(f"/proc/{_pid_of(pidfd)}/stat").read_bytes()
+    except OSError:
+        return False
+    return status.rpartition(b")")[2].split()[:1] == [b"T"]
+
+
+def _has_exited(pidfd: int, timeout_s: float = 0.0) -> bool:
+    poll = select.poll()  # select(2) takes no descriptor above 1,023.
+    poll.register(pidfd, select.POLLIN)
+    return bool(poll.poll(max(timeout_s, 0.0) * 1000))
+
+
+def _signal_and_wait(pidfds: list[int], number: int) -> None:
+    for pidfd in pidfds:
+        with contextlib.suppress(OSError):  # It has ended.
+            libc.pidfd_send_signal(pidfd, number)
+    until_s = time.monotonic() + EXIT_WAIT_S
+    for pidfd in pidfds:
+        _has_exited(pidfd, until_s - time.monotonic())
 
 
 def _spawn(args: list[str], env: dict[str, str], stdio: list[int], hidden: str = "") -> int:
@@ -157,10 +205,13 @@ def main(wait_s: float) -> None:
     signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     listener, holdings = socket.socket(fileno=0), Holdings()
-    while select.select([listener], [], [], wait_s if holdings.held else 0)[0]:
+    while True:
+        if not select.select([listener], [], [], wait_s if holdings.held else 0)[0]:
+            holdings.give_up()
+            if not holdings.held:
+                return
         with listener.accept()[0] as daemon, contextlib.suppress(ConnectionError):
             holdings.serve(daemon, signals)
-    holdings.kill_all()
 
 
 if __name__ == "__main__":
