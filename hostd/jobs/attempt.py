@@ -65,15 +65,14 @@ from hostd.jobs.gangs.rank import Rank
 from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.launcher_options import steer_container
-from hostd.jobs.not_results import not_kept_of_home, not_results
+from hostd.jobs.not_results import moved_caches, not_kept_of_home, not_results
 from hostd.jobs.overlay_faults import OverlayFaults
 from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
-from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, scope_of, subject_of
+from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, subject_of
 from hostd.jobs.signalling import Signalling
 from hostd.jobs.sweeps import program_of_task
-from hostd.jobs.unkept_files import describe_unkept
 from hostd.jobs.unsent_files import UnsentFiles
 from hostd.jobs.warm import import_time
 from hostd.jobs.warm.python_command import is_python
@@ -145,6 +144,17 @@ class Jobs:
         row = await self.store.jobs.attempt(saved.held.id)
         job = await self.store.jobs.get(row.job_id) if row is not None else None
         return None if row is None or job is None else JobAttempt(self, job, row, saved)
+
+
+def _left_out_text(layer: JobLayer) -> str:
+    """Say that temporary files were too large. Colleagues read the log, so this names none."""
+    if not (count := layer.scope.too_large):
+        return ""
+    entries = "the largest entry" if count == 1 else f"the {count:,} largest entries"
+    return (
+        f"it has left more than {TEMPORARY_BYTES_MAX >> 30} GiB or {TEMPORARY_FILES_MAX:,} files"
+        f" in /tmp and other temporary directories, so hostd has not kept {entries} there"
+    )
 
 
 async def _exit_of_adopted(container: Container) -> ContainerExit | None:
@@ -272,9 +282,9 @@ class JobAttempt(Attempt, Workload):
                 return self._ended("lost", "was lost: its mounts went while hostd was away")
             return end
         paths, parts = kept.paths, self._parts
-        self._mark_saved_directories(paths)
         origin = self._origin(kept, root)
         layer = JobLayer(self._jobs.saving, root, origin, is_adopted=self._is_adopted)
+        self._mark_saved_files(layer)
         inputs = self._input_overlays()
         layer.inputs.watch(inputs)
         self.allocation.saved_below = {e.root.upper: KEPT_AT for e in inputs.values()}
@@ -307,27 +317,24 @@ class JobAttempt(Attempt, Workload):
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         await self._read_rest(results, has_succeeded=end.outcome == "succeeded")
-        unkept = await finish_in_thread(partial(describe_unkept, root.upper, paths))
         if inputs:  # Their layers end with the detachment.
             await finish_in_thread(layer.inputs.finish)
-        unkept = "; ".join(filter(None, (unkept, layer.inputs.describe())))
+        of_inputs = layer.inputs.describe()
         uncommitted = await self._save_last(end, saves, layer)
         if problem := await results.save():
             self.say(problem)
         await self.allocation.wait_evicted()
-        return self._with_losses(kept, end, unkept, uncommitted)
+        return self._with_losses(kept, end, [_left_out_text(layer), of_inputs], uncommitted)
 
     async def _read_rest(self, results: Collector, *, has_succeeded: bool) -> None:
         await results.read_rest(has_succeeded=has_succeeded)
         if self._rank is not None and has_succeeded:
             await self._rank.check_success()
 
-    def _mark_saved_directories(self, paths: SavedPaths) -> None:
+    def _mark_saved_files(self, layer: JobLayer) -> None:
         """Tell the guard of the disk which files are results."""
-        self.allocation.saved_directories = [
-            e for e in (paths.directory, paths.output, paths.home) if e
-        ]
-        self.allocation.is_optional = scope_of(paths).is_optional
+        self.allocation.is_saved = layer.scope.saves
+        self.allocation.is_optional = layer.scope.is_optional
 
     def _as_rank(self, paths: SavedPaths) -> Rank | None:
         """Return what a rank of a gang has besides. The first call starts its watch."""
@@ -366,7 +373,7 @@ class JobAttempt(Attempt, Workload):
         }
 
     def _with_losses(
-        self, kept: KeptAttempt, end: AttemptEnd, unkept: str, uncommitted: Sequence[str]
+        self, kept: KeptAttempt, end: AttemptEnd, notes: list[str], uncommitted: Sequence[str]
     ) -> AttemptEnd:
         """Tell what has become of files that will never be saved, and add it to the end."""
         problems = []
@@ -376,10 +383,10 @@ class JobAttempt(Attempt, Workload):
         if dropped:
             problems.append(dropped)
             end = replace(end, lacks_files=True)
-        notes = [unkept] if unkept else []
+        notes = list(filter(None, notes))
         if count := self.allocation.dropped_optional:
-            place = "home and inputs" if self._job.program.inputs else "home"
-            notes.append(f"its host had no space to keep {files_text((), count)} of its {place}")
+            files = files_text((), count)
+            notes.append(f"its host had no space to keep {files} outside its working directory")
         for text in filter(None, (*notes, "; ".join(problems))):
             self.say(text)
         if problem := "; ".join((*problems, *uncommitted)):
@@ -660,6 +667,7 @@ class JobAttempt(Attempt, Workload):
         paths = self._paths
         unsaved = not_results(container.spec.env, container.user.home, paths.directory)
         unsaved += not_kept_of_home(paths.home, paths.directory)
+        unsaved += moved_caches(container.spec.env, (paths.directory, paths.output, paths.home))
         made = set(runtime.mount_targets(allocation.spec)) - {os.path.dirname(paths.output)}
         made.update(self._launcher_files)
         paths = replace(paths, dropped=tuple({*paths.dropped, *unsaved, *made}))

@@ -15,7 +15,7 @@ from hostd.fs.saving.walk import Scope
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 from hostd.jobs.checkpoints import may_be_checkpoint, replaced_files
-from hostd.jobs.saving import JobLayer, SavingParts, scope_of
+from hostd.jobs.saving import JobLayer, SavingParts
 from hostd.jobs.unsent_files import Place
 from hostd.model import VolumeMount
 from hostd.model.conflicts import files_text
@@ -98,12 +98,12 @@ class AttemptSaves:
             )
         except (Error, OSError) as error:
             self._pending.note_failed(layer.subject, error)
-            is_home = isinstance(error, Error) and error.fields.get("is_optional")
+            is_private = isinstance(error, Error) and error.fields.get("is_optional")
             if self._said != str(error):
-                files = "files in the job's home" if is_home else "the job's files"
+                files = "files outside the job's directory" if is_private else "the job's files"
                 self._say(f"{files} cannot be saved at present: {error}")
             self._said = str(error)
-            if not is_home:  # Otherwise all files that the job needs were saved.
+            if not is_private:  # Otherwise all files that the job needs were saved.
                 problem = str(error) or "its save has failed"
         else:
             self._pending.note_saved(layer.subject.key)
@@ -130,7 +130,7 @@ class AttemptSaves:
     async def places(self) -> list[Place]:
         """Return the attempt's writable layers, each with what the lab has of it."""
         layer, program, attachments = self.layer, self._job.program, self._attachments
-        found = [Place(layer.root.upper, layer.delivered, scope_of(layer.origin.paths))]
+        found = [Place(layer.root.upper, layer.delivered, layer.scope)]
         written = (e for e in program.mounts if isinstance(e, VolumeMount) and not e.read_only)
         volume_ids = {each.volume_id for each in written} - {*program.input_volumes().values()}
         for volume_id in sorted(volume_ids):
@@ -200,6 +200,6 @@ class AttemptSaves:
         )
 
     def _named(self, paths: list[bytes]) -> str:
-        """Name files for the log. Colleagues read that, so those of the home are only counted."""
-        scope = scope_of(self.layer.origin.paths)
+        """Name files for the log. Colleagues read that, so private ones are only counted."""
+        scope = self.layer.scope
         return files_text([each for each in paths if not scope.is_optional(each)], len(paths))

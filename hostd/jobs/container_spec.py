@@ -160,9 +160,10 @@ def prepare_root(spec: ContainerSpec) -> SavedPaths:
         home = "" if spec.has_host_system else spec.env.get("HOME", user.home)
         home = _resolved_home(root_fd, top, home)
         login_homes = tuple(filter(None, (home, _resolved_home(root_fd, top, user.home))))
-        return SavedPaths(
-            directory, output, tuple(dropped), _home_outside(directory, home), login_homes
-        )
+        # The rest of such a job's root only holds the links and mount points of its host's system.
+        elsewhere = ("/tmp", "/var/tmp") if spec.has_host_system else ("/",)
+        home = _home_outside(directory, home)
+        return SavedPaths(directory, output, tuple(dropped), home, login_homes, elsewhere)
 
 
 def _resolved_home(root_fd: int, top: str, home: str) -> str:

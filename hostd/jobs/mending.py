@@ -6,7 +6,8 @@ directory that is no source file, since a trial run may have left it. All else i
 packages included: every task of an array gets it, and a replay begins with it.
 
 In the rest of the home, the task's files are those that it has written, and new data directly in
-the home or in ``~/.cache``, such as a renamed checkpoint.
+the home or in ``~/.cache``, such as a renamed checkpoint. Elsewhere, they are the files that it has
+written and all that lies in a directory that it has made.
 """
 
 from __future__ import annotations
@@ -149,6 +150,11 @@ def _sorted(
     if is_beside_directory and _is_data_in_home(node, code, files, path, places):
         return Mend(None, _owned(node, places))
     is_written = files is not None and not (node.is_dir and code is not None)
+    is_elsewhere = not (is_inside or is_in_home or is_on_the_way or path == b"")
+    if is_elsewhere and is_written and not (path + b"/").startswith(b"/run/"):
+        is_in_image = places.image is not None and places.image.lookup(path) is not None
+        if not (node.is_dir and is_in_image):
+            return Mend(None, _owned(node, places))
     if _is_below(path, places.output) or (is_inside and is_written):
         return Mend(None, _owned(node, places))
     if is_inside and code is None and not node.is_whiteout:

@@ -48,6 +48,17 @@ _HOME_LOGINS: Final = """
 """
 ALL_LOGINS: Final = (*LOGINS, *_HOME_LOGINS.split())
 CACHES_AND_LOGINS: Final = (*CACHES, *_HOME_CACHES.split(), *ALL_LOGINS)
+_PARENT_VARIABLES: Final = {
+    "XDG_CACHE_HOME": ".cache/",
+    "HF_HOME": ".cache/huggingface/",
+    "TORCH_HOME": ".cache/torch/",
+}
+"""Each of these moves the caches below a directory of the home."""
+_CACHE_VARIABLES: Final = """
+    HF_HUB_CACHE HUGGINGFACE_HUB_CACHE HF_DATASETS_CACHE HF_XET_CACHE TRANSFORMERS_CACHE
+    PIP_CACHE_DIR UV_CACHE_DIR CONDA_PKGS_DIRS TRITON_CACHE_DIR TORCHINDUCTOR_CACHE_DIR
+    CUDA_CACHE_PATH NUMBA_CACHE_DIR VLLM_CACHE_ROOT CCACHE_DIR WANDB_CACHE_DIR
+"""
 
 
 def logins_in(homes: Iterable[str]) -> list[bytes]:
@@ -60,6 +71,25 @@ def not_kept_of_home(home: str, directory: str) -> list[str]:
     inside = f"{directory}/"
     paths = (f"{home}/{name}" for name in CACHES_AND_LOGINS) if home else ()
     return [e for e in paths if not (inside.startswith(f"{e}/") or e.startswith(inside))]
+
+
+def moved_caches(env: Mapping[str, str], kept: Iterable[str]) -> list[str]:
+    """Return the caches that variables have moved, unless they lie in or above a kept directory."""
+    paths = [
+        posixpath.join(env[variable], name.removeprefix(parent))
+        for variable, parent in _PARENT_VARIABLES.items()
+        for name in (CACHES_AND_LOGINS if variable in env else ())
+        if name.startswith(parent)
+    ]
+    # A directory such as /data may also get results, so the name must say that it is a cache.
+    paths += (env[e] for e in _CACHE_VARIABLES.split() if "cache" in env.get(e, "").lower())
+    tops = tuple(f"{each.rstrip('/')}/" for each in kept if each)
+    return [
+        path
+        for path in map(posixpath.normpath, paths)
+        if path.startswith("/") and not f"{path}/".startswith(tops)
+        if not any(top.startswith(f"{path}/") for top in tops)
+    ]
 
 
 def not_results(env: Mapping[str, str], home: str, directory: str) -> list[str]:

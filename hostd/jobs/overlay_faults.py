@@ -26,8 +26,8 @@ from hostd.fs.mounts.changed_copies import ChangedCopies
 from hostd.fs.mounts.copy_ups import read_note
 from hostd.fs.mounts.hard_links import LINKS_MAX
 from hostd.fs.tree import split
+from hostd.jobs.elsewhere import JobScope
 from hostd.jobs.saved_state import SavedPaths
-from hostd.jobs.saving import scope_of
 from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.model.conflicts import files_text
@@ -176,9 +176,9 @@ class OverlayFaults:
         }
 
     async def _files_text(self, place: _Place, files: Sequence[bytes], paths: SavedPaths) -> str:
-        """Name the files, except those of the home, which a shared job's readers do not get."""
+        """Name the files, except the private ones, which a shared job's readers do not get."""
         if not place.volume_id:
-            scope = scope_of(paths)  # Its optional part is the home.
+            scope = JobScope(paths)  # Its optional part is private.
             return files_text([each for each in files if not scope.is_optional(each)], len(files))
         return files_text(files)
 

@@ -32,6 +32,8 @@ class SavedPaths(msgspec.Struct, frozen=True):
     """The job's home. The path is empty if the home lies in the working directory."""
     login_homes: tuple[str, ...] = ()
     """Where tools keep logins: ``$HOME``, and the home in the image's list of users."""
+    elsewhere: tuple[str, ...] = ()
+    """The other directories that are saved, by the rules of ``elsewhere.py``."""
 
 
 class KeptAttempt(SavedContainer, kw_only=True):

@@ -1,8 +1,8 @@
-"""Saves what a job writes to its working directory, ``$HOSTD_OUTPUT`` and home, as one layer.
+"""Saves what a job writes to its root as one layer. ``elsewhere.py`` says what is left out.
 
 The layer holds the changes of all attempts of a task, deletions included. Its configuration names
-the directories: ``workdir``, and the variables ``HOSTD_OUTPUT`` and ``HOME``. What lies in the home
-and outside the other two is the owner's alone, and so are the logins below the directories in
+the directories: ``workdir``, and the variables ``HOSTD_OUTPUT`` and ``HOME``. What lies outside
+the first two is the owner's alone, and so are the logins below the directories in
 ``HOSTD_HOMES`` and the changes to inputs (``input_changes.py``).
 """
 
@@ -22,6 +22,7 @@ from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import pieces_of
 from hostd.ids import ContainerId, ImageId, is_guest, now_us
 from hostd.jobs.checkpoints import has_checkpoint
+from hostd.jobs.elsewhere import TEMPORARY_BYTES_MAX, TEMPORARY_DISK_SHARE, JobScope
 from hostd.jobs.input_changes import KEPT_AT, InputChanges
 from hostd.jobs.not_results import logins_in
 from hostd.jobs.saved_state import SavedPaths
@@ -60,12 +61,6 @@ def subject_of(job: JobRow, row: JobAttemptRow) -> SaveSubject:
     )
 
 
-def scope_of(paths: SavedPaths) -> Scope:
-    """Return the part of a job's root that is saved."""
-    optional = [KEPT_AT, paths.home] if paths.home else [KEPT_AT]
-    return Scope((paths.directory, paths.output), paths.dropped, is_plain=True, optional=optional)
-
-
 def shared_scope(config: ImageConfig) -> Scope:
     """Return the part of a saved layer that is shown to those with whom its job is shared."""
     return Scope((config.workdir, config.env.get("HOSTD_OUTPUT", config.workdir)))
@@ -100,6 +95,8 @@ class JobLayer(LayerSource):
     ) -> None:
         super().__init__(parts.fs, root, origin)
         self.origin = origin
+        views = (root.upper, root.path) if root.is_mounted else (root.upper,)
+        self.scope = JobScope(origin.paths, views)
         self.saver: LayerSaver | None = None
         self.delivered: Node | None = None
         """The writable layer as it was last replicated."""
@@ -214,6 +211,8 @@ class JobLayer(LayerSource):
             self.inputs.read(is_last=is_last, checks_content=self._has_failed)
             saver.add(self.inputs.layer())
             self._has_failed = True
+            self.scope.measure_temporary(root.upper, self._temporary_bytes_max(is_last=is_last))
+            saver.leave_out(self.scope.left_out)
             # The first reading after an adoption takes old checkpoints for new ones.
             is_news = not is_last and not (self._is_adopted and saver.latest is None)
             is_new = saver.save(is_last=is_last, is_awaited=is_awaited)
@@ -229,6 +228,12 @@ class JobLayer(LayerSource):
             raise
         return saver
 
+    def _temporary_bytes_max(self, *, is_last: bool) -> int:
+        if is_last:
+            return TEMPORARY_BYTES_MAX
+        share = self._parts.images.cas.space().total_bytes // TEMPORARY_DISK_SHARE
+        return min(TEMPORARY_BYTES_MAX, share)
+
     def _new_saver(self, root: RootFS) -> LayerSaver:
         paths = self.origin.paths
         env = {"HOSTD_OUTPUT": paths.output}
@@ -239,7 +244,7 @@ class JobLayer(LayerSource):
         saver = LayerSaver(
             self._parts.images,
             root,
-            scope_of(paths),
+            self.scope,
             ImageConfig(workdir=paths.directory, env=env),
             layers=self.origin.below,
             earlier=self.origin.earlier,

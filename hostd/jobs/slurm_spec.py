@@ -13,6 +13,7 @@ import json
 import math
 import os
 import shlex
+import shutil
 import stat
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -140,6 +141,8 @@ def _as_user(
         raise ContainerStartError(
             f"its host does not have {job.program.directory} in runtime.host_directories"
         )
+    # As in Slurm, a requeued job gets an empty $SLURM_TMPDIR. The earlier attempt keeps its files.
+    shutil.rmtree("tmp", ignore_errors=True, dir_fd=root_fd)
     mounts = bind_view(view, spec.rootfs, root_fd)
     door = os.path.dirname(SOCKET)
     mounts.append(BindMount(source=config.run_dir / door, target=f"{IN_JOB}/{door}"))

@@ -37,7 +37,7 @@ class SaveState(Struct, frozen=True, kw_only=True):
     is_last: bool
     """The work has ended, so these are its last files."""
     is_optional: bool = False
-    """Only files of a job's home or inputs are missing, for which nobody waits."""
+    """Only files outside a job's working directory are missing, for which nobody waits."""
     is_lasting: bool = False
     """Waiting does not help: somebody has to act."""
 
@@ -47,7 +47,7 @@ class SaveState(Struct, frozen=True, kw_only=True):
         subject = self.subject
         files = f"the {'last' if self.is_last else 'latest'} files of {subject.title}"
         if self.is_optional:
-            files = f"some files in the home or the inputs of {subject.title}"
+            files = f"some files outside the working directory of {subject.title}"
         elif subject.kind == "volume":
             files += " in a volume"
         return f"{files} are not saved yet, and are only on host {self.host}: {self.problem}"

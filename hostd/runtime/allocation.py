@@ -286,8 +286,8 @@ class Allocation:
         """Its processes ended then, under an earlier daemon. It costs nothing after that."""
         self.disk_mib = 0
         """What it has asked for."""
-        self.saved_directories: Sequence[str] = ()
-        """Of its root: they are saved after its end."""
+        self.is_saved: Callable[[bytes], bool] | None = None
+        """Returns whether a file of its root is saved after its end. None means that none is."""
         self.saved_below: dict[Path, str] = {}
         """This maps each input's writable layer to the root's directory in which it is saved."""
         self.is_optional: Callable[[bytes], bool] = lambda _: False

@@ -22,7 +22,7 @@ from typing import Final
 from hostd.errors import StorageFullError
 from hostd.fs.rootfs import TRASH
 from hostd.fs.saving.linking import linked_inodes
-from hostd.fs.saving.shedding import BLOCK_BYTES, shed
+from hostd.fs.saving.shedding import BLOCK_BYTES, Saved, shed
 from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.runtime import disk_use
@@ -216,12 +216,12 @@ class DiskGuard:
             used_bytes=use.all_bytes,
         )
         log.warning("the disk is short", container=allocation.id, used_bytes=use.all_bytes)
-        layers: list[tuple[Path, Sequence[str]]] = [(p, "/") for p in self._volumes_of(allocation)]
-        if allocation.root is not None and allocation.saved_directories:
-            layers.append((allocation.root.upper, allocation.saved_directories))
+        layers: list[tuple[Path, Saved]] = [(p, "/") for p in self._volumes_of(allocation)]
+        if allocation.root is not None and allocation.is_saved is not None:
+            layers.append((allocation.root.upper, allocation.is_saved))
         async with allocation.evicting(error):
             lacking = 2 * INODES_MIN * BLOCK_BYTES if lacks_inodes else self._lacking()[0]
-            lacking -= 0 if allocation.saved_directories else use.root_bytes
+            lacking -= 0 if allocation.is_saved is not None else use.root_bytes
             since_ns = 0 if lacks_inodes else max(self._whole_at_ns - FILLING_NS, 0)
             dropped = await asyncio.to_thread(
                 shed,
@@ -258,4 +258,4 @@ def _leaves(allocation: Allocation) -> bool:
     """Whether its writable layer is about to be deleted."""
     container = allocation.container
     has_ended = container is not None and not container.is_running
-    return allocation.shortage is not None or (has_ended and not allocation.saved_directories)
+    return allocation.shortage is not None or (has_ended and allocation.is_saved is None)

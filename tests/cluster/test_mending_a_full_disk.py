@@ -118,6 +118,6 @@ def test_the_oldest_attempts_give_way_to_another_jobs_writes():
     with SmallLab(1, disks={1: 400}) as lab:
         job = run_attempts(lab, 4, 40, "--resumable")
         script = f"for n in $(seq {free_mib(lab) // 2}); do head -c {2 * MIB} /dev/urandom >/tmp/$n"
-        lab.job(1, f"{script} || exit 9; sleep 0.3; done", "--wait")
+        lab.job(1, f"{script} || exit 9; sleep 0.3; done; rm /tmp/*", "--wait")
         assert not has_attempt(lab, job, 1)
         assert has_attempt(lab, job, 3)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +15,7 @@ from hostd.clock import scaled
 from hostd.errors import Error, PermissionDeniedError
 from hostd.fs.versions.patching import view_of
 from hostd.ids import HostId, ImageId
+from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.saving import shared_scope
 from hostd.log import get_logger
 from hostd.scheduler import private_data
@@ -145,14 +145,12 @@ class GuestConsent:
 
 
 def has_home(images: ImageStore, layer: ImageId) -> bool:
-    """Return whether a task's saved files include one of its home, outside its results. Blocks."""
-    config = images.manifest(layer).config
-    home, results = os.fsencode(config.env.get("HOME", "")), shared_scope(config)
-    top = view_of(images, layer).tree.lookup(home) if home else None
-    left = [] if top is None else [(home, top)]
+    """Return whether a task has saved a file in its home or elsewhere, outside its results."""
+    results = shared_scope(images.manifest(layer).config)
+    left = [(b"", view_of(images, layer).tree.root)]
     while left:
         path, node = left.pop()
-        if results.contains(path) or node.is_whiteout:
+        if results.contains(path) or node.is_whiteout or path == KEPT_AT.encode():
             continue
         if not node.is_dir:
             return True

@@ -4,8 +4,10 @@ The changes of the working directory and ``$HOSTD_OUTPUT`` both lie at the top. 
 the working directory has too lies in ``hostd-output``. The files of a gang's ranks lie together:
 one that differs from a lower rank's lies in ``hostd-rank-N``. A job that is a call has artifacts.
 What has changed in a shared directory lies at the top, also for an array. The owner also sees the
-logins in the working directory, what was written over inputs in ``hostd-inputs``, and the
-rest of the home, in ``hostd-home``. Among the files of an attempt that were recovered after a
+logins in the working directory, what was written over inputs in ``hostd-inputs``, the rest of the
+home in ``hostd-home``, and all other files in ``hostd-elsewhere``.
+
+Among the files of an attempt that were recovered after a
 reboot, ``hostd-before-reboot`` has those in which the save before differs. Only the owner sees
 what is left of submitted files that git ignores (``ignored_files.py``).
 """
@@ -48,6 +50,7 @@ from hostd.store.work.job_records import JobRow
 CLASHING = b"hostd-output"
 HOME = b"hostd-home"
 INPUTS = b"hostd-inputs"
+ELSEWHERE = b"hostd-elsewhere"
 SavedLayers = dict[int, dict[int, ImageId]]
 """A job's files at one moment: a layer for each task and rank. The save before a rank's
 recovered layer has the key ``~rank``, which is negative."""
@@ -282,7 +285,9 @@ class JobFiles:
             path = os.fsencode(config.env.get("HOME", ""))
             home = tree.lookup(path) if path else None
             rest = home and _outside(shared_scope(config), home, path)
-            for wanted, part in ((HOME, rest), (INPUTS, inputs)):
+            shown = config.workdir, config.env["HOSTD_OUTPUT"], config.env.get("HOME")
+            elsewhere = _outside(Scope([each for each in shown if each]), tree.root, b"")
+            for wanted, part in ((HOME, rest), (INPUTS, inputs), (ELSEWHERE, elsewhere)):
                 if part is not None:
                     name = _free_name(wanted, top)
                     top[name] = own[name] = part

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from hostd.clock import scaled
@@ -14,7 +14,7 @@ from hostd.fs.saving.overlay import LowerLayers
 from hostd.fs.saving.reader import ChangeReader
 from hostd.fs.saving.updates import stacked, updated
 from hostd.fs.saving.walk import Scope
-from hostd.fs.tree import Node, Tree, directory
+from hostd.fs.tree import Node, Tree, directory, split
 from hostd.fs.versions.patching import change_of, save_patched, save_with_pieces, view_of
 from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId
@@ -66,6 +66,7 @@ class LayerSaver:
         self._changes = directory()
         self._has_unsaved_changes = False
         self._added: Node | None = None
+        self._left_out: frozenset[bytes] = frozenset()
         self._saved: tuple[ImageId, Node] | None = None
         self.pause_s = SAVE_EVERY_S
         self.last_update: Node | None = None
@@ -86,6 +87,19 @@ class LayerSaver:
         if files is not self._added:
             self._added = files
             self._has_unsaved_changes = True
+
+    def leave_out(self, paths: frozenset[bytes]) -> None:
+        """Let the next saves drop these paths, in place of those of the last call.
+
+        The scope must not select them, and must select the others again.
+        """
+        if changed := paths ^ self._left_out:
+            self._changes = _without(self._changes, changed)
+            self._left_out, self._has_unsaved_changes = paths, True
+            self._is_unused &= self._earlier is None  # That layer may have the paths too.
+            if self.reader.cache is not None:
+                for path in changed:
+                    self.reader.cache.unlist(path)
 
     def save(self, *, is_last: bool, is_awaited: bool = False) -> ImageId | None:
         """Store the layer on this host; None: nothing has changed.
@@ -114,6 +128,8 @@ class LayerSaver:
         if not self._has_unsaved_changes:
             return None
         earlier = images.tree(self._earlier).root if self._earlier is not None else None
+        if earlier is not None:
+            earlier = _without(earlier, self._left_out)
         changes = _without_empty_ways(self._changes, earlier, b"", self._scope)
         if self._added is not None:
             changes = _with_added(changes, self._added)
@@ -153,6 +169,20 @@ class LayerSaver:
         except BlobMissingError, BlobCorruptError:
             return None
         return save_patched(self._images, image, change, "") if change.patch else image
+
+
+def _without(root: Node, paths: Collection[bytes]) -> Node:
+    """Return a tree without some paths. The given one stays as it is."""
+    below: dict[bytes, list[bytes]] = {}
+    for path in paths:
+        name, *rest = split(path)
+        below.setdefault(name, []).append(b"/".join(rest))
+    children = {
+        name: _without(child, below[name]) if name in below else child
+        for name, child in root.children.items()
+        if b"" not in below.get(name, ())
+    }
+    return root.replace(children=children) if below else root
 
 
 def _with_added(changes: Node | None, added: Node) -> Node:

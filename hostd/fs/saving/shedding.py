@@ -9,14 +9,17 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from hostd.fs.saving.linking import linked_inodes
+from hostd.fs.saving.walk import Scope
 from hostd.fs.tree import Node
 
 BLOCK_BYTES: Final = 4096
+Saved = Sequence[str] | Callable[[bytes], bool]
+"""The directories of a layer that are saved, or a function that tells this of each file."""
 
 _dropped: dict[Path, set[bytes]] = {}
 """By layer, until it is on the disk: that may have no room for a note before files have gone."""
@@ -40,7 +43,7 @@ def _files(upper: Path) -> Iterator[tuple[int, bytes, int]]:
 
 
 def shed(
-    layers: Sequence[tuple[Path, Sequence[str]]],
+    layers: Sequence[tuple[Path, Saved]],
     lacking_bytes: int,
     *,
     for_inodes: bool = False,
@@ -53,7 +56,7 @@ def shed(
     before them all that are not saved anyway. Blocking.
 
     Args:
-        layers: each with the directories of it that are saved. Nothing may run in them.
+        layers: each with the part of it that is saved. Nothing may run in them.
         for_inodes: the smallest go first, and each counts as one block.
         since_ns: when the disk last had enough room. Files that would be saved stay if they are
             older, as they would on a plain disk. All of them stay if others have filled the disk.
@@ -61,11 +64,11 @@ def shed(
     """
     found = []
     for upper, saved in layers:
-        tops = tuple(os.fsencode(each).rstrip(b"/") + b"/" for each in saved)
+        saves = saved if callable(saved) else Scope(saved).contains
         with contextlib.suppress(OSError):  # It has gone.
             for size, path, changed_ns in _files(upper):
-                if changed_ns >= since_ns or not path.startswith(tops):
-                    found.append((path.startswith(tops), size, path, upper))
+                if not (is_saved := saves(path)) or changed_ns >= since_ns:
+                    found.append((is_saved, size, path, upper))
     if since_ns and 2 * sum(size for is_saved, size, _, _ in found if is_saved) < lacking_bytes:
         found = [each for each in found if not each[0]]
     found.sort(key=lambda each: (each[0], each[1] if for_inodes else -each[1]))

@@ -72,6 +72,13 @@ class Listing(msgspec.Struct, array_like=True, gc=False):
         listing.directories.pop(rest[0], None)
         listing.files[rest[0]] = UNKNOWN
 
+    def unlist(self, path: bytes) -> None:
+        """Make the next reading take what lies at a path for new, if its scope selects that."""
+        listing, rest = self._nearest(path)
+        listing.directories.pop(rest[0], None)
+        listing.files.pop(rest[0], None)
+        listing.stamp = UNKNOWN
+
     def _nearest(self, path: bytes) -> tuple[Listing, list[bytes]]:
         """Return the deepest listing above a path, and the names that lead on from there."""
         listing, names = self, split(path)

@@ -1,8 +1,9 @@
-"""What a job writes to its home is kept for its owner, and a restart destroys nothing."""
+"""A job's files are kept for its owner wherever it writes them, and a restart destroys nothing."""
 
 import pytest
 
 from hostd.errors import NotFoundError
+from tests.cluster.lab import wait_for
 from tests.daemon_process import free_port
 from tests.support.job_users import User
 
@@ -48,7 +49,8 @@ def log_of(user, job):
 
 def test_the_home_is_kept_without_caches_and_logins(users, at_home):
     kept = ".cache/chat/model.pt", "results/table", "runs/events.out.tfevents.1"
-    assert paths_of(users[0], at_home) == {"result", *(f"hostd-home/{each}" for each in kept)}
+    found = {each for each in paths_of(users[0], at_home) if "hostd-elsewhere/" not in each}
+    assert found == {"result", *(f"hostd-home/{each}" for each in kept)}
 
 
 def test_the_next_attempt_finds_the_home(users, at_home):
@@ -57,9 +59,58 @@ def test_the_next_attempt_finds_the_home(users, at_home):
     assert "id_ed25519" not in log
 
 
-def test_a_small_file_elsewhere_is_named_but_not_a_temporary_one(users, at_home):
-    log = log_of(users[0], at_home)
-    assert "which are not saved: /elsewhere/figure;" in log
+def test_files_elsewhere_are_kept(users, at_home, tmp_path):
+    at_home.download(tmp_path)
+    for path in ("elsewhere/figure", "tmp/scratch"):
+        assert (tmp_path / "hostd-elsewhere" / path).read_text() == "shown\n"
+
+
+def test_packages_caches_and_logins_elsewhere_are_left_out(users):
+    kept = (
+        "opt/env/model.pt usr/src/app/out usr/local/run/a var/tmp/b data/hf/best.pt run/c".split()
+    )
+    left_out = """
+        opt/env/pyvenv.cfg opt/env/bin/python opt/env/lib/x usr/local/bin/tool etc/tool.conf
+        var/cache/apt/a.deb app/node_modules/a app/__pycache__/a.pyc home/bo/.ssh/id data/hf/token
+        data/hf/hub/a tmp/own/models--a--b/blob tmp/.X99-lock tmp/torchinductor_root/kernel
+    """.split()
+    script = 'for each; do mkdir -p "/$(dirname $each)"; echo 1 >"/$each"; done'
+    script += "; touch /tmp/data.done"
+    options = "--no-files", "--env", "HF_HOME=/data/hf"
+    job = users[0].finish(*options, "sh", "-c", script, "sh", *kept, *left_out)
+    assert paths_of(users[0], job) == {f"hostd-elsewhere/{each}" for each in kept}
+
+
+def test_a_temporary_directory_that_is_too_large_is_left_out_whole(users):
+    script = """mkdir -p /tmp/run /tmp/data; echo 1 | tee /tmp/run/last.ckpt /tmp/data/$HOSTD_ATTEMPT
+        [ $HOSTD_ATTEMPT = 2 ] && [ -e /tmp/data/1 ] && truncate -s 6G /tmp/data/shard"""
+    job = users[0].finish("--no-files", "--retries", "1", "sh", "-c", script)
+    assert paths_of(users[0], job) == {"hostd-elsewhere/tmp/run/last.ckpt"}
+    assert "has not kept the largest entry there" in log_of(users[0], job)
+
+
+@pytest.mark.long
+def test_a_temporary_directory_leaves_the_saves_while_it_is_too_large(users):
+    ada, kept = users[0], {"hostd-elsewhere/tmp/data/a"}
+    script = "mkdir /tmp/data; echo 1 >/tmp/data/a; until [ -e /tmp/go ]; do sleep 0.1; done"
+    job = ada.job(ada.run("-q", "submit", "--no-files", "--cpu=0.1", script).stdout.strip())
+    wait_for("a save with it", lambda: paths_of(ada, job) == kept)
+    ada.run("exec", job.object_id, "--", "truncate", "-s", "6G", "/tmp/data/shard")
+    wait_for("a save without it", lambda: not paths_of(ada, job))
+    ada.run("exec", job.object_id, "--", "rm", "/tmp/data/shard")
+    ada.daemon.hostctl("exec", job.object_id, "--", "touch", "/tmp/go", env=ada.env)
+    assert job.wait(120)["state"] == "succeeded"
+    assert paths_of(ada, job) == kept
+
+
+def test_a_file_elsewhere_can_be_mended(users):
+    ada = users[0]
+    script = "grep mended /out/state || { mkdir -p /out; echo torn >/out/state; exit 1; }"
+    job = ada.finish("--no-files", "sh", "-c", script, state="failed")
+    workspace = ada.client.request("POST", f"/api/v1/jobs/{job.object_id}/open")["name"]
+    ada.run("ssh", workspace, "--", "echo mended >/out/state")
+    ada.run("job", "rerun", job.object_id)
+    assert job.wait(120)["state"] == "succeeded"
 
 
 def test_sharing_does_not_expose_the_home(users, at_home):
