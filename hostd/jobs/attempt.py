@@ -57,8 +57,11 @@ from hostd.jobs.earlier_attempts import (
     newer_files_notices,
     newer_volumes_notices,
     shrunk_notices,
+    starting_over_notice,
+    starts_over,
     wait_for_late_files,
 )
+from hostd.jobs.elsewhere import TEMPORARY_BYTES_MAX, TEMPORARY_FILES_MAX
 from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.exits import Exits
 from hostd.jobs.gangs.rank import Rank
@@ -207,6 +210,7 @@ class JobAttempt(Attempt, Workload):
         self._of_other_ranks: tuple[ImageId, ...] = ()
         self._saved_images: tuple[ImageId, ...] = ()
         """Both of those as the state names them, before they were made fit for mounting."""
+        self._starts_over = False
         self._saved_layer: JobLayer | None = None
         """Is set when all its files are saved."""
         self._unsent = UnsentFiles(jobs.machine_end, self.say)
@@ -405,6 +409,7 @@ class JobAttempt(Attempt, Workload):
             paths=kept.paths,
             earlier=kept.earlier,
             below=(*kept.of_other_ranks, *self._job.layers),
+            starts_over=self._starts_over,
         )
 
     async def _on_reported(self) -> None:
@@ -540,18 +545,23 @@ class JobAttempt(Attempt, Workload):
                 self.say(text)
             for text in await newer_volumes_notices(self._jobs.store, self._job, row):
                 self.say(text)
+        layers: dict[int, ImageId] = {}
         if self._job.terms.nodes > 1:
-            if row.number > 1 and not row.rank:
-                for text in await newer_files_notices(self._jobs.store, self._job, row):
-                    self.say(text)
             layers = await records.files_by_rank(row.job_id, row.position)
-            self._saved_images = tuple(layers.values())
-            layers = {rank: await plain(layer) for rank, layer in layers.items()}
-            self._earlier = layers.pop(row.rank, None)
-            self._of_other_ranks = tuple(layers.values())
-        elif (task := await records.task(row.job_id, row.position)) is not None:
-            self._saved_images = (task.files,) if task.files else ()
-            self._earlier = task.files and await plain(task.files)
+        elif (task := await records.task(row.job_id, row.position)) is not None and task.files:
+            layers = {row.rank: task.files}
+        self._starts_over = await starts_over(self._jobs.saving, self._job, row, [*layers.values()])
+        if self._starts_over:
+            layers = {}
+            if not row.rank:
+                self.say(await starting_over_notice(self._jobs.store, self._job, row))
+        elif self._job.terms.nodes > 1 and row.number > 1 and not row.rank:
+            for text in await newer_files_notices(self._jobs.store, self._job, row):
+                self.say(text)
+        self._saved_images = tuple(layers.values())
+        layers = {rank: await plain(layer) for rank, layer in layers.items()}
+        self._earlier = layers.pop(row.rank, None)
+        self._of_other_ranks = tuple(layers.values())
         await self._make_room()
         return list(dict.fromkeys(filter(None, (self._earlier, *self._of_other_ranks))))
 

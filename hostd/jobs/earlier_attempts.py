@@ -143,20 +143,53 @@ async def _shrunk_in_directory(parts: SavingParts, job: JobRow, lost: JobAttempt
     )
 
 
+async def starts_over(
+    parts: SavingParts, job: JobRow, row: JobAttemptRow, layers: Sequence[ImageId]
+) -> bool:
+    """Return whether an attempt begins from the submitted files, and not from the task's layers.
+
+    A program that does not resume would do its work again on top of its own half-written results.
+    Whoever reruns a job wants it to go on from its files, and Slurm's jobs expect that too.
+    """
+    goes_on = job.terms.is_resumable or job.program.slurm is not None or row.follows_rerun
+    if row.number == 1 or goes_on or not layers:
+        return False
+    if await parts.store.live_volumes.of_job(job.id) is not None:
+        return False  # Its shared directory stays as it is, and its other files belong to that.
+    return not await _has_saved_checkpoint(parts, job, layers)
+
+
+async def starting_over_notice(store: Store, job: JobRow, row: JobAttemptRow) -> str:
+    """Say why an attempt has none of the earlier files, and where those are."""
+    left = await store.attempt_files.of(job.id, row.position)  # A guest does not know them.
+    number = max((each.number for each in left if each.layer), default=row.number - 1)
+    return (
+        "this attempt starts from the submitted files, because the job is not --resumable and has"
+        f" saved no checkpoint; hostctl job get {job.task_id(row.position)} --attempt {number}"
+        " fetches the earlier files"
+    )
+
+
 async def may_have_checkpoint(
     parts: SavingParts, job: JobRow, row: JobAttemptRow, layers: Sequence[ImageId]
 ) -> bool:
     """Return whether a checkpoint is among the task's layers, or may lie in one of its mounts."""
+    attempts = await parts.store.jobs.attempts(job.id, row.position)  # A guest does not know them.
+    if attempts and not any(each.began_at_us for each in attempts):
+        return any([await _has_checkpoint(parts, each, since_us=0) for each in layers])
+    written = (each for each in job.program.mounts if not each.read_only)
+    is_unsearched = job.terms.is_as_user or not all(isinstance(e, VolumeMount) for e in written)
+    return is_unsearched or await _has_saved_checkpoint(parts, job, layers)
+
+
+async def _has_saved_checkpoint(parts: SavingParts, job: JobRow, layers: Sequence[ImageId]) -> bool:
     for layer in layers:
         if await _has_checkpoint(parts, layer, since_us=0):
             return True
-    attempts = await parts.store.jobs.attempts(job.id, row.position)  # A guest does not know them.
-    if attempts and not any(each.began_at_us for each in attempts):
-        return False
     for mount in (each for each in job.program.mounts if not each.read_only):
-        if not isinstance(mount, VolumeMount) or await _is_in_volume(parts, job, mount.volume_id):
+        if isinstance(mount, VolumeMount) and await _is_in_volume(parts, job, mount.volume_id):
             return True
-    return job.terms.is_as_user
+    return False
 
 
 async def _is_in_volume(parts: SavingParts, job: JobRow, volume_id: str) -> bool:

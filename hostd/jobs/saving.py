@@ -46,6 +46,8 @@ class JobOrigin(LayerOrigin, frozen=True, kw_only=True):
     """The files with which it began."""
     below: tuple[ImageId, ...]
     """What lies below those: the files of other ranks, the code and the image."""
+    starts_over: bool = False
+    """It began without the task's files, so its layer replaces them even if it is empty."""
 
 
 def subject_of(job: JobRow, row: JobAttemptRow) -> SaveSubject:
@@ -248,7 +250,7 @@ class JobLayer(LayerSource):
             ImageConfig(workdir=paths.directory, env=env),
             layers=self.origin.below,
             earlier=self.origin.earlier,
-            is_unused=not self._is_adopted,
+            is_unused=not (self._is_adopted or self.origin.starts_over),
         )
         saver.reader.allows_partial = True
         return saver

@@ -184,7 +184,8 @@ def test_the_changes_to_an_input_outlast_a_fault(lab, fault, tmp_path):
     source = lab.job(2, "echo old >model.pt").strip()
     script = """[ $HOSTD_ATTEMPT = 1 ] || exit 0; seq 9999 >/in/early.pt; echo 1 >log
         until [ -e /s/end ]; do sleep 0.1; done; seq 9999 >/in/model.pt; touch /s/ended"""
-    job = lab.job(2, script, "--input", f"{source}:/in", "--host-dir", f"{signals}:/s").strip()
+    options = "--resumable", "--input", f"{source}:/in", "--host-dir", f"{signals}:/s"
+    job = lab.job(2, script, *options).strip()
     wait_for("a save", lambda: "early.pt" in saved_checkpoint(lab, "directory", job))
 
     def end():

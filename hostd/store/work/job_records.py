@@ -119,6 +119,8 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     """Its last commit to a volume has collided, so its task fails without a retry."""
     time_s: float | None = None
     """The present time limit of its task. It is no column, and only ``open_on`` gives it."""
+    follows_rerun: bool = False
+    """Somebody has rerun its task since the first attempt. Only ``open_on`` gives this too."""
 
     @property
     def kind(self) -> AllocationKind:
@@ -163,6 +165,11 @@ def _json(values: Collection[object]) -> str:
 
 
 _AMONG = "IN (SELECT value FROM json_each(?))"
+_FOLLOWS_RERUN = """number > 1 AND EXISTS (
+    SELECT 1 FROM job_actions act JOIN job_attempts earlier USING (job_id)
+    WHERE act.job_id = job_attempts.job_id AND act.position IN (-1, job_attempts.position)
+    AND act.code = 'rerun' AND earlier.position = job_attempts.position
+    AND earlier.number < job_attempts.number AND earlier.started_at_us <= act.at_us)"""
 
 
 class JobRecords:
@@ -454,7 +461,7 @@ class JobRecords:
         """The attempts that a host shall run."""
         own = "json_extract(terms, '$.of_tasks.' || position || '.time_s')"
         time_s = f"coalesce({own}, json_extract(terms, '$.time_s'), {TIME_S})"
-        columns = f"*, (SELECT {time_s} FROM jobs WHERE id = job_id)"  # noqa: S608
+        columns = f"*, (SELECT {time_s} FROM jobs WHERE id = job_id), {_FOLLOWS_RERUN}"  # noqa: S608
         where = "NOT is_settled AND host_id = ? AND ended_at_us = 0"
         return await self._attempts(where, host_id, columns=columns)
 

@@ -229,7 +229,7 @@ def test_a_daemon_that_stops_interrupts_its_jobs_and_they_go_on_from_their_files
 @pytest.mark.long
 def test_files_are_saved_while_it_runs_and_when_its_container_is_gone(submit, daemon):
     script = f"ls second && exit; touch first; trap 'touch second; echo done' USR1; {IDLES}"
-    job = submit(script).ready()
+    job = submit(script, is_resumable=True).ready()
     wait_for("a save", lambda: job.files() == {"first"})
     process = process_of(job)
     init, shim = process.parents()[:2]

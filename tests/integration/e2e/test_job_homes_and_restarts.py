@@ -154,7 +154,7 @@ def continued(users, first_run, request):
         if [ $HOSTD_ATTEMPT = 2 ]; then cmp model.pt old && [ ! -e /run/hostd/api/inputs ]; exit; fi
         seq 2000 >model.pt; touch data; rm old; mkdir __pycache__
         echo 1 | tee __pycache__/a.pyc cache-0123abcd.arrow ~/result; exit 1"""
-    options = "--no-files", "--retries", "1", "--input", f"{first_run}:{request.param}"
+    options = "--no-files", "--resumable", "--retries=1", "--input", f"{first_run}:{request.param}"
     return users[0].finish(*options, "sh", "-c", script), f"hostd-inputs{request.param}/model.pt"
 
 
@@ -185,6 +185,45 @@ def test_a_replaced_file_is_named_and_can_be_fetched(users, tmp_path, options):
         assert (tmp_path / f"{number}/best.pt").read_text() == f"of {number}\n"
     with pytest.raises(NotFoundError, match="no files of attempt 3"):
         job.download(tmp_path, attempt=3)
+
+
+APPENDS = "echo row | tee -a rows.txt results ~/rows.csv /tmp/scratch; [ $HOSTD_ATTEMPT = 2 ]"
+
+
+def rows_of(job, directory, **options):
+    job.download(directory, **options)
+    return (directory / "rows.txt").read_text().count("row")
+
+
+def test_a_restart_begins_from_the_submitted_files_and_keeps_the_earlier_ones(users, tmp_path):
+    job = users[0].finish("--no-files", "--retries", "1", f"touch of$HOSTD_ATTEMPT; {APPENDS}")
+    assert rows_of(job, tmp_path / "last") == 1
+    assert (tmp_path / "last/hostd-elsewhere/tmp/scratch").read_text() == "row\n"
+    assert not (tmp_path / "last/of1").exists()
+    assert f"job get {job.object_id} --attempt 1 fetches" in log_of(users[0], job)
+    job.download(tmp_path / "first", attempt=1)
+    assert (tmp_path / "first/of1").exists()
+
+
+def test_a_restart_that_writes_nothing_has_no_files(users):
+    script = "[ $HOSTD_ATTEMPT = 2 ] || { echo half >rows.txt; exit 1; }"
+    assert paths_of(users[0], users[0].finish("--no-files", "--retries", "1", script)) == set()
+
+
+@pytest.mark.parametrize(
+    ("options", "before"),
+    [(["--resumable"], ""), ([], "echo 1 >last.ckpt;"), ([], "echo 1 >/tmp/model.pt;")],
+)
+def test_a_job_that_can_resume_goes_on_from_its_files(users, tmp_path, options, before):
+    job = users[0].finish("--no-files", "--retries", "1", *options, before + APPENDS)
+    assert rows_of(job, tmp_path) == 2
+
+
+def test_a_rerun_goes_on_from_the_files(users, tmp_path):
+    job = users[0].finish("--no-files", APPENDS, state="failed")
+    users[0].run("job", "rerun", job.object_id)
+    assert job.wait(120)["state"] == "succeeded"
+    assert rows_of(job, tmp_path) == 2
 
 
 def test_resume_args_are_added_once_a_checkpoint_is_saved(users):

@@ -15,7 +15,7 @@ SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}", "limits.preempt_after_s": 
 FIRST, SECOND = "first-user", "second-user"
 TRAIN = """
 if [ -e checkpoint ]; then echo goes on; exit; fi
-trap 'touch checkpoint; exit 1' TERM
+trap 'echo 1 >checkpoint; exit 1' TERM
 echo begins
 while sleep 0.1; do :; done
 """

@@ -64,7 +64,7 @@ def test_a_job_that_appends_to_a_file_has_all_of_it_in_its_next_attempt_and_its_
         "test -e log && wc -c < log && exit; head -c 100000 /dev/zero > log;"
         " until test -e /tmp/saved; do sleep 0.1; done; echo more >> log; exit 1"
     )
-    words = ("-q", "submit", "--retries", "1", "sh", "-c", script)
+    words = ("-q", "submit", "--resumable", "--retries", "1", "sh", "-c", script)
     job = daemon.hostctl(*words, cwd=tmp_path).stdout.strip()
 
     def ask(path=""):
