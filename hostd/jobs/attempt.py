@@ -318,6 +318,8 @@ class JobAttempt(Attempt, Workload):
             await self.allocation.stop()
             await self._release(end)
         end = self._overlay_faults.judged(end)
+        if self._rank is not None:
+            end = await self._rank.files.judged(end)
         await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         await self._read_rest(results, has_succeeded=end.outcome == "succeeded")
@@ -344,7 +346,9 @@ class JobAttempt(Attempt, Workload):
         """Return what a rank of a gang has besides. The first call starts its watch."""
         gang = self._row.gang
         if self._rank is None and gang is not None and len(gang.members) > 1:
-            self._rank = Rank(self._jobs, self.allocation, self._row, paths, self.say)
+            self._rank = Rank(
+                self._jobs, self.allocation, self._row, self._job.program, paths, self.say
+            )
         return self._rank
 
     async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:

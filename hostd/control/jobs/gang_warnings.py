@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from hostd.jobs.gangs import exchange, left_behind
+from hostd.jobs.gangs import exchange, rank_files
 from hostd.model.jobs import JobInfo
 from hostd.store import Store
 
 _LEFT_BEHIND = (
     "one rank has renamed or deleted a directory in which another has files, and the log names it;"
-    f" {left_behind.ADVICE}"
+    f" {rank_files.ADVICE}"
 )
 
 
@@ -24,7 +24,7 @@ async def gang_warnings(store: Store, jobs: Sequence[JobInfo]) -> dict[str, list
     for each in await store.rank_findings.of(job_ids):
         if each.finding == "left_behind":
             found.append((each.job_id, each.position, _LEFT_BEHIND))
-        elif each.ranks > 1:
+        elif each.finding == "alone" and each.ranks > 1:
             found.append((each.job_id, each.position, exchange.WARNING))
     for job_id, position, number in await store.gang_files.newer(job_ids):
         text = (

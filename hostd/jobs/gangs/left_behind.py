@@ -1,10 +1,13 @@
 """Notices when one rank renames or deletes a directory in which another rank has files.
 
-On a shared disk those files would have gone along. Here each rank has a layer of its own, so they
-stay behind, and a checkpoint that rank 0 has renamed lacks the other ranks' shards.
+On a shared disk those files would have gone along. In a writable layer of the rank's own, which is
+its root or a versioned volume, they stay behind. Each rank tells the others which directories it
+has removed, and each of them looks at its own layers. What it finds there decides:
 
-A rank tells the others which directories it has removed. Each of them looks at its own layer a
-little later, because all ranks may be removing their own copies.
+- Shards in a directory that was renamed are missing under the new name, so the job fails.
+- Shards in a directory that was deleted are mostly an old checkpoint. But if the rank has no others
+  at its end, whatever was copied or merged from that directory lacks them, so the job fails too.
+- Other files, such as logs and the states of random generators, bring only a warning.
 """
 
 from __future__ import annotations
@@ -12,33 +15,49 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import stat
-from collections.abc import Awaitable, Callable, Sequence
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from hostd.errors import Error, NotFoundError
+from hostd.errors import Error
 from hostd.fs.mounts.removed_directories import RemovedDirectories
-from hostd.fs.saving.merging import files_in
-from hostd.fs.versions.patching import view_of
-from hostd.ids import ContainerId
-from hostd.jobs.gangs.requests import RankRequests, Request
-from hostd.jobs.saving import SavingParts
-from hostd.model.conflicts import path_text
+from hostd.jobs.checkpoints import may_be_checkpoint
+from hostd.jobs.gangs.rank_files import RankFiles
+from hostd.jobs.gangs.requests import Answer, RankRequests, Removal, Request
 from hostd.model.gangs import Gang, Member
 from hostd.runtime import syscalls
 from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
-from hostd.store.work.job_records import JobAttemptRow
 
 SENT_MAX: Final = 200
-"""Of more directories at once, the other ranks hear only the highest."""
+"""Of more directories, the other ranks hear only the latest."""
 REMEMBERED_MAX: Final = 10_000
-TELL_S: Final = 5.0
-ADVICE: Final = (
-    "each rank has a working directory of its own, so a checkpoint may lack those files;"
-    " submit the job with --shared-dir"
+TELL_S: Final = 30.0
+OWN_REMOVAL_S: Final = 30.0
+"""A running rank has so long to remove its own copy too, as programs for local disks do."""
+_NOT_RESULTS: Final = re.compile(
+    rb"^/(tmp|var/(tmp|cache|lib|log)|usr|etc)/"
+    rb"|/(__pycache__|\.cache|\.triton|\.nv|(site|dist)-packages)/"
 )
+_GENERATOR_STATE: Final = re.compile(rb"(\b|_)(rng|random_states?)(\b|_|\d)[^/]*$", re.IGNORECASE)
+
+
+class Layer(NamedTuple):
+    """A directory of a writable layer, and where the rank sees it. No path ends with a slash."""
+
+    upper: Path
+    target: bytes = b""
+    sub_path: bytes = b""
+
+
+class _Content(NamedTuple):
+    """What a rank has written in one directory."""
+
+    has_files: bool = False
+    has_shards: bool = False
 
 
 class LeftBehind:
@@ -46,127 +65,179 @@ class LeftBehind:
 
     def __init__(
         self,
-        parts: SavingParts,
         requests: RankRequests,
-        row: JobAttemptRow,
         gang: Gang,
-        upper: Path,
-        directory: str,
-        warn: Callable[[ContainerId, str], Awaitable[None]],
+        rank: int,
+        files: RankFiles,
     ) -> None:
-        """``warn`` gets the container whose files have stayed behind, and a line for the log."""
-        self._parts = parts
         self._requests = requests
-        self._row = row
-        self._gang = gang
-        self._upper = upper
-        self._prefix = os.fsencode(directory).rstrip(b"/") + b"/"
-        self._warn = warn
+        self._others = [each for number, each in enumerate(gang.members) if number != rank]
+        self._rank = rank
+        self._files = files
         self._events: RemovedDirectories | None = None
-        self._own: dict[bytes, None] = {}
-        """The directories that this rank has removed, the oldest first."""
-        self._unsent: set[bytes] = set()
-        self._heard: dict[bytes, int] = {}
-        """The directories that other ranks have removed since the last check, each with a rank."""
-        self._due: dict[bytes, int] = {}
-        self._has_ended = False
+        self._own: dict[bytes, list[bytes]] = {}
+        """The paths that this rank has removed, oldest first, with the handles of renamed ones."""
+        self._told: dict[str, tuple[Removal, ...]] = {}
+        self._heard: dict[int, dict[Removal, float]] = {}
+        """The present removals of each other rank, with the time at which each was first heard."""
+        self._settled: set[Removal] = set()
+        self._last_files: dict[bytes, _Content] | None = None
+        """The rank's directories at its end. Its layers are gone when later removals are heard."""
 
-    def watch(self) -> None:
-        """Begin to notice this rank's removals. Raises OSError."""
-        self._events = RemovedDirectories(self._upper)
+    def watch(self, upper: Path) -> None:
+        """Begin to notice removals on the file system of the rank's layers. Raises OSError."""
+        self._events = RemovedDirectories(upper)
 
     def close(self) -> None:
         """End the watch. This blocks."""
         if self._events is not None:
             self._events.close()
 
-    async def hear(self, request: Request) -> None:
-        """Take the directories that another rank has removed."""
-        heard = dict.fromkeys(request.directories, request.sender)
-        if self._has_ended:
-            await self._look_in(heard)
-        else:
-            self._heard |= heard
+    async def hear(self, request: Request) -> Answer:
+        """Take all removals of another rank that still hold."""
+        before, now_s = self._heard.get(request.sender, {}), time.monotonic()
+        self._heard[request.sender] = {each: before.get(each, now_s) for each in request.removals}
+        self._settled &= {each for removals in self._heard.values() for each in removals}
+        if self._last_files is not None:
+            await self._judge_last(self._last_files)
+        return Answer(lines=self._files.take_unsaid())
 
-    async def check(self, *, is_last: bool) -> None:
+    async def check(self, layers: Sequence[Layer], *, is_last: bool) -> None:
         """Tell the others of this rank's removals, and look at theirs. Raises Error or OSError."""
-        if self._events is not None:
-            removed = filter(self._is_watched, await finish_in_thread(self._events.take))
-            for path in removed:
-                self._own[path] = None
-                self._unsent.add(path)
-            while len(self._own) > REMEMBERED_MAX:
-                del self._own[next(iter(self._own))]
-        due, self._due, self._heard = self._due, self._heard, {}
+        removals = await finish_in_thread(lambda: self._own_removals(layers))
         if is_last:
-            self._has_ended = True
-            due |= self._due
-        await self._look_in(due)
-        unsent, self._unsent = sorted(self._unsent, key=len)[:SENT_MAX], set()
-        if gone := await asyncio.to_thread(_absent, self._upper, unsent):
-            others = (e for e in self._gang.members if e.container_id != self._row.container_id)
-            await asyncio.gather(*(self._tell(each, gone) for each in others))
+            self._last_files = await finish_in_thread(lambda: _all_directories(layers))
+        await asyncio.gather(*(self._tell(each, removals) for each in self._others))
+        if self._last_files is not None:
+            await self._judge_last(self._last_files)
+            return
+        for sender, removal, heard_s in self._foreign_removals():
+            if removal not in self._settled and time.monotonic() > heard_s + OWN_REMOVAL_S:
+                content = await asyncio.to_thread(_content_below, layers, removal.path)
+                await self._judge(sender, removal, content, has_other_shards=True)
+                self._settled.add(removal)
 
-    def _is_watched(self, path: bytes) -> bool:
-        return path.startswith(self._prefix) and not path.endswith(b"/__pycache__")
+    def _own_removals(self, layers: Sequence[Layer]) -> tuple[Removal, ...]:
+        """Take the new events, and return the removals as they stand now. This blocks."""
+        if (events := self._events) is None:
+            return ()
+        for on_host, handle in events.take():
+            if (path := _seen_at(layers, on_host)) and not _NOT_RESULTS.search(path + b"/"):
+                handles = self._own.pop(path, [])
+                self._own[path] = [*handles, handle][-SENT_MAX:] if handle else handles
+        while len(self._own) > REMEMBERED_MAX:
+            del self._own[next(iter(self._own))]
+        removals = []
+        for path, handles in list(self._own.items())[-SENT_MAX:]:
+            # A directory that was renamed and then deleted counts as deleted.
+            new_names = list(filter(None, (_seen_at(layers, events.path_of(e)) for e in handles)))
+            new_names = [each for each in new_names if each != path]
+            if not _exists(layers, path):
+                removals.append(Removal(path, is_renamed=bool(new_names)))
+            elif any(_content_below(layers, each).has_shards for each in new_names):
+                removals.append(Removal(path, is_renamed=True))  # The name is used once more.
+        return tuple(removals)
 
-    async def _look_in(self, heard: dict[bytes, int]) -> None:
-        for path in (each for each in heard if each not in self._own):
-            if await asyncio.to_thread(_has_files, self._upper, path):
-                await self._found(path, heard[path], self._row.container_id)
-                return
+    async def _tell(self, member: Member, removals: tuple[Removal, ...]) -> None:
+        if self._told.get(member.container_id, ()) != removals:
+            with contextlib.suppress(Error, OSError):  # The next check tries again.
+                request = Request("removed", sender=self._rank, removals=removals)
+                for line in (await self._requests.ask(member, request, TELL_S)).lines:
+                    self._files.say(line)
+                self._told[member.container_id] = removals
 
-    async def _tell(self, member: Member, directories: Sequence[bytes]) -> None:
-        request = Request("removed", sender=self._row.rank, directories=tuple(directories))
-        with contextlib.suppress(Error, OSError):  # Its host is away, which ends the gang.
-            try:
-                await self._requests.ask(member, request, TELL_S)
-            except NotFoundError:
-                await self._look_in_saved(member, directories)
+    def _foreign_removals(self) -> list[tuple[int, Removal, float]]:
+        return [
+            (sender, removal, heard_s)
+            for sender, removals in self._heard.items()
+            for removal, heard_s in removals.items()
+            if removal.path not in self._own
+        ]
 
-    async def _look_in_saved(self, member: Member, directories: Sequence[bytes]) -> None:
-        """Look at the last files of a rank that has ended."""
-        parts, row = self._parts, self._row
-        await parts.store.barrier(timeout_s=TELL_S)
-        key = row.number, self._gang.rank_of(member.container_id)
-        for left in await parts.store.attempt_files.of(row.job_id, row.position):
-            if (left.number, left.rank) == key and left.layer:
-                await parts.fs.have_index(left.layer)
-                view = await asyncio.to_thread(view_of, parts.images, left.layer)
-                for path in directories:
-                    node = view.tree.lookup(path)
-                    if node and any(stat.S_ISREG(each.mode) for _, each in files_in(node)):
-                        await self._found(path, row.rank, member.container_id)
-                        return
+    async def _judge_last(self, directories: Mapping[bytes, _Content]) -> None:
+        foreign = self._foreign_removals()
+        contents = {removal.path: _Content() for _, removal, _ in foreign}
+        has_other_shards = False
+        for directory, content in directories.items():
+            removed = [each for each in _with_parents(directory) if each in contents]
+            has_other_shards |= content.has_shards and not removed
+            for path in removed:
+                contents[path] = max(contents[path], content)
+        for sender, removal, _ in foreign:
+            content = contents[removal.path]
+            await self._judge(sender, removal, content, has_other_shards=has_other_shards)
 
-    async def _found(self, path: bytes, remover: int, owner: ContainerId) -> None:
-        await self._warn(
-            owner,
-            f"warning: rank {remover} has renamed or deleted the directory"
-            f" {path_text(path.removeprefix(self._prefix))}, in which rank"
-            f" {self._gang.rank_of(owner)} has files; {ADVICE}",
-        )
-
-
-def _absent(upper: Path, directories: Sequence[bytes]) -> list[bytes]:
-    """Return those that were not made anew, as a program does to begin with an empty one."""
-    absent = []
-    with rootfs.opened(upper) as top:
-        for path in directories:
-            try:
-                os.close(syscalls.open_in_root(top, os.fsdecode(path), os.O_PATH | os.O_DIRECTORY))
-            except OSError:
-                absent.append(path)
-    return absent
+    async def _judge(
+        self, sender: int, removal: Removal, content: _Content, *, has_other_shards: bool
+    ) -> None:
+        if content.has_shards and removal.is_renamed:
+            await self._files.report("renamed_shards", sender, removal.path)
+        elif content.has_shards and not has_other_shards:
+            await self._files.report("deleted_shards", sender, removal.path)
+        elif content.has_files:
+            await self._files.report("left_behind", sender, removal.path)
 
 
-def _has_files(upper: Path, directory: bytes) -> bool:
-    with contextlib.suppress(OSError), rootfs.opened(upper) as top:
-        fd = syscalls.open_in_root(top, os.fsdecode(directory), os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            for _, _, names, parent in os.fwalk(dir_fd=fd):
-                if any(stat.S_ISREG(os.lstat(each, dir_fd=parent).st_mode) for each in names):
-                    return True
-        finally:
-            os.close(fd)
-    return False
+def _with_parents(path: bytes) -> Iterator[bytes]:
+    while path:
+        yield path
+        path = path.rpartition(b"/")[0]
+
+
+def _seen_at(layers: Sequence[Layer], on_host: bytes) -> bytes:
+    """Return the rank's name for a path of the host, or nothing if it lies outside its layers."""
+    for layer in layers:
+        top = os.fsencode(layer.upper) + layer.sub_path
+        if on_host.startswith(top + b"/"):
+            return layer.target + on_host.removeprefix(top)
+    return b""
+
+
+def _open(layers: Sequence[Layer], path: bytes) -> int:
+    """Open one of the rank's directories in the layer that has it. Raises OSError."""
+    above = (each for each in layers if (path + b"/").startswith(each.target + b"/"))
+    layer = max(above, key=lambda each: len(each.target))
+    inner = os.fsdecode(layer.sub_path + path.removeprefix(layer.target)) or "/"
+    with rootfs.opened(layer.upper) as top:
+        return syscalls.open_in_root(top, inner, os.O_RDONLY | os.O_DIRECTORY)
+
+
+def _exists(layers: Sequence[Layer], directory: bytes) -> bool:
+    try:
+        os.close(_open(layers, directory))
+    except OSError:
+        return False
+    return True
+
+
+def _directories(layers: Sequence[Layer], top: bytes) -> Iterator[tuple[bytes, _Content]]:
+    """Yield the directories at and below a path in which the rank has written files."""
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        fd = _open(layers, top)
+        stack.callback(os.close, fd)
+        for inner, children, names, parent in os.fwalk(b".", dir_fd=fd):
+            path = top + inner.removeprefix(b".")
+            children[:] = (e for e in children if not _NOT_RESULTS.search(b"%s/%s/" % (path, e)))
+            content = _Content()
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):
+                    content = max(content, _as_content(path, name, os.lstat(name, dir_fd=parent)))
+                if content.has_shards:
+                    break
+            if content.has_files:
+                yield path, content
+
+
+def _as_content(directory: bytes, name: bytes, status: os.stat_result) -> _Content:
+    if not stat.S_ISREG(status.st_mode):
+        return _Content()
+    is_state = may_be_checkpoint(directory + b"/" + name) and not _GENERATOR_STATE.search(name)
+    return _Content(has_files=True, has_shards=is_state and status.st_size > 0)
+
+
+def _content_below(layers: Sequence[Layer], path: bytes) -> _Content:
+    return max((content for _, content in _directories(layers, path)), default=_Content())
+
+
+def _all_directories(layers: Sequence[Layer]) -> dict[bytes, _Content]:
+    return dict(found for each in layers for found in _directories(layers, each.target))

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from hostd.errors import ConflictError, Error
-from hostd.ids import ContainerId, now_us
+from hostd.fs.tree import split
+from hostd.ids import now_us
 from hostd.jobs.attempt_saves import AttemptSaves
 from hostd.jobs.gangs.exchange import STRAY_PACKETS_MAX, WARNING, Exchange, Traffic
-from hostd.jobs.gangs.left_behind import LeftBehind
+from hostd.jobs.gangs.left_behind import Layer, LeftBehind
 from hostd.jobs.gangs.moments import GangSaves, RankSaves
+from hostd.jobs.gangs.rank_files import RankFiles
 from hostd.jobs.gangs.requests import Answer, Request
 from hostd.jobs.saved_state import SavedPaths
 from hostd.log import get_logger
+from hostd.model import VolumeMount
+from hostd.model.jobs import JobProgram
 from hostd.runtime.allocation import Allocation
 from hostd.runtime.finishing import finish_in_thread
 from hostd.store.work.job_records import JobAttemptRow
-from hostd.store.work.rank_findings import Finding, ReportRankFinding
+from hostd.store.work.rank_findings import ReportRankFinding
 
 if TYPE_CHECKING:
     from hostd.jobs.attempt import Jobs
@@ -39,6 +44,7 @@ class Rank:
         jobs: Jobs,
         allocation: Allocation,
         row: JobAttemptRow,
+        program: JobProgram,
         paths: SavedPaths,
         say: Callable[[str], None],
     ) -> None:
@@ -55,24 +61,37 @@ class Rank:
         self._traffic: Traffic | None = None
         self._packets_at_start: int | None = None
         self._was_silent = False
-        self._is_alone = self._has_warned_of_files = False
-        self._left_behind = LeftBehind(
-            jobs.saving,
-            jobs.ranks,
-            row,
-            row.gang,
-            allocation.root.upper,
-            paths.directory,
-            self._warn_of_files,
-        )
+        self._is_alone = False
+        self._program = program
+        self.files = RankFiles(jobs.store, row, paths.directory, say)
+        self._left_behind = LeftBehind(jobs.ranks, row.gang, row.rank, self.files)
         allocation.stack.push_async_callback(finish_in_thread, self._left_behind.close)
-        if paths.directory not in paths.dropped:  # Otherwise it is a mount, as with --shared-dir.
-            try:
-                self._left_behind.watch()
-            except OSError as error:
-                log.warning("a gang is not warned of renamed directories", why=str(error))
+        try:
+            self._left_behind.watch(allocation.root.upper)
+        except OSError as error:
+            log.warning("a gang is not checked for renamed directories", why=str(error))
         jobs.ranks.ranks[row.container_id] = self._answer
-        allocation.stack.callback(jobs.ranks.ranks.pop, row.container_id, None)
+        allocation.stack.callback(self._leave)
+
+    def _leave(self) -> None:
+        self.files.close_log()
+        self._jobs.ranks.note_end(self._row.container_id, self._left_behind.hear)
+
+    def _layers(self) -> list[Layer]:
+        """Return the writable layers that the other ranks do not see."""
+        assert self._allocation.root is not None, self._row
+        layers = [Layer(self._allocation.root.upper.resolve())]
+        attachments, inputs = (
+            self._jobs.parts.allocations.attachments,
+            self._program.input_volumes(),
+        )
+        for mount in self._program.mounts:
+            is_written = not mount.read_only and mount.path not in inputs
+            if isinstance(mount, VolumeMount) and is_written and attachments is not None:
+                place = _absolute(mount.path), _absolute(mount.sub_path)
+                uppers = attachments.uppers_of(self._row.container_id, mount.volume_id)
+                layers += (Layer(each.resolve(), *place) for each in uppers)
+        return layers
 
     def note_start(self, pid: int) -> None:
         """Count the rank's traffic from here on. Its command has yet to start."""
@@ -118,15 +137,14 @@ class Rank:
                     self._saves = None
                     saving.cancel()
                 try:
-                    await self._left_behind.check(is_last=is_last)
+                    await self._left_behind.check(self._layers(), is_last=is_last)
                     await self._check_exchange(has_ended=is_last)
                 except (Error, OSError) as error:
                     log.warning("a rank is not checked", id=self._row.container_id, why=str(error))
 
     async def _answer(self, request: Request) -> Answer:
         if request.action == "removed":
-            await self._left_behind.hear(request)
-            return Answer()
+            return await self._left_behind.hear(request)
         if self._saves is None:
             raise ConflictError("it is starting or ending")
         try:
@@ -152,22 +170,17 @@ class Rank:
 
     async def _set_alone(self, *, is_alone: bool) -> None:
         if is_alone != self._is_alone:
-            count = await self._report(self._row.container_id, "alone", is_withdrawn=not is_alone)
+            command = ReportRankFinding(
+                at_us=now_us(),
+                container_id=self._row.container_id,
+                finding="alone",
+                is_withdrawn=not is_alone,
+            )
+            count = await self._jobs.store.propose(command, timeout_s=REPORT_S)
             self._is_alone = is_alone
             if is_alone and count == 2:  # A single rank may work while the others wait for it.
                 self._say(f"warning: {WARNING}")
 
-    async def _warn_of_files(self, owner: ContainerId, text: str) -> None:
-        if not self._has_warned_of_files:
-            count = await self._report(owner, "left_behind")
-            self._has_warned_of_files = True
-            if count == 1:
-                self._say(text)
 
-    async def _report(
-        self, container_id: ContainerId, finding: Finding, *, is_withdrawn: bool = False
-    ) -> object:
-        command = ReportRankFinding(
-            at_us=now_us(), container_id=container_id, finding=finding, is_withdrawn=is_withdrawn
-        )
-        return await self._jobs.store.propose(command, timeout_s=REPORT_S)
+def _absolute(path: str) -> bytes:
+    return b"".join(b"/" + name for name in split(os.fsencode(path)))

@@ -14,8 +14,16 @@ from hostd.peer import Cluster, Peers
 
 SERVICE: Final = "jobs.rank"
 ANSWER_S: Final = 30.0
+ENDED_MAX: Final = 256
 Action = Literal["save", "save_paused", "wait_paused", "resume", "removed"]
 """``moments.py`` has the first four, and ``left_behind.py`` the last."""
+
+
+class Removal(msgspec.Struct, frozen=True, array_like=True):
+    """A directory that a rank has renamed or deleted, by the path that it had in the container."""
+
+    path: bytes
+    is_renamed: bool
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -30,17 +38,19 @@ class Request(msgspec.Struct, frozen=True):
     """A file that is being rewritten is saved as it is."""
     sender: int = 0
     """The rank that has removed the directories."""
-    directories: tuple[bytes, ...] = ()
+    removals: tuple[Removal, ...] = ()
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The result of a save. Other actions leave it empty."""
+    """The result of a save, or of a look at removed directories."""
 
     layer: ImageId | None = None
     is_exact: bool = False
     """Each file is as the reading has found it, and the rank stayed paused if it was to."""
     rest_s: float = 0
     """The rank's next save is due after so long."""
+    lines: tuple[str, ...] = ()
+    """A rank that has ended has no log, so the asking rank writes these lines into its own."""
 
 
 class RankRequests:
@@ -50,6 +60,14 @@ class RankRequests:
         self._cluster = cluster
         self.ranks: dict[str, Callable[[Request], Awaitable[Answer]]] = {}
         """What answers for each rank on this host, by its container."""
+        self._ended: dict[str, Callable[[Request], Awaitable[Answer]]] = {}
+
+    def note_end(self, container_id: str, hear: Callable[[Request], Awaitable[Answer]]) -> None:
+        """Let a rank that has ended hear only of removals, which may still concern its files."""
+        del self.ranks[container_id]
+        self._ended[container_id] = hear
+        if len(self._ended) > ENDED_MAX:
+            del self._ended[next(iter(self._ended))]
 
     def offer(self, peers: Peers) -> None:
         """Let other hosts ask."""
@@ -65,6 +83,8 @@ class RankRequests:
         return await peers.request(member.host_id, SERVICE, request, Answer, timeout_s=timeout_s)
 
     async def _answer(self, _: HostId, request: Request) -> Answer:
+        if request.action == "removed" and (hear := self._ended.get(request.container_id)):
+            return await hear(request)
         if (answer := self.ranks.get(request.container_id)) is None:
             raise NotFoundError(f"{request.container_id} does not run at present")
         return await answer(request)

@@ -22,8 +22,9 @@ CREATE TRIGGER findings_go_with_attempt AFTER DELETE ON job_attempts BEGIN
     DELETE FROM rank_findings WHERE container_id = old.container_id;
 END;
 """
-Finding = Literal["left_behind", "alone"]
+Finding = Literal["left_behind", "renamed_shards", "deleted_shards", "alone"]
 """left_behind: the rank has files in a directory that another rank has renamed or deleted.
+renamed_shards, deleted_shards: those files are a part of a checkpoint, so the job fails.
 alone: the rank counts steps, and exchanges nothing with the others."""
 
 
@@ -71,6 +72,15 @@ class RankFindings:
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
+
+    async def of_attempt(self, container_id: ContainerId) -> set[Finding]:
+        """Return the findings of all ranks of the attempt to which a container belongs."""
+        rows = await self._reader.rows(
+            f"SELECT finding FROM job_attempts a JOIN job_attempts peer ON {SAME_ATTEMPT}"  # noqa: S608
+            " JOIN rank_findings f ON f.container_id = peer.container_id WHERE a.container_id = ?",
+            (container_id,),
+        )
+        return {row[0] for row in rows}
 
     async def of(self, job_ids: Collection[str]) -> list[RankFinding]:
         """Return the findings of these jobs, except those from before a change and a new start."""

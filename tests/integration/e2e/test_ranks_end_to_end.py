@@ -1,6 +1,7 @@
 """What a gang is told about its ranks, and how signals pass launchers, in real containers."""
 
 import json
+import secrets
 
 import pytest
 
@@ -18,12 +19,13 @@ while link is None:
 def barrier():
     link.sendall(b".")
     link.recv(1)
-def write(directory):
+def write(directory, name="shard{}"):
     os.makedirs(directory, exist_ok=True)
-    with open(f"{directory}/shard{rank}", "w") as file:
+    with open(f"{directory}/{name.format(rank)}", "w") as file:
         file.write("weights")
     barrier()
 """
+OWN = ()
 WORKER = """
 import os, signal, sys, time
 def note(number, _):
@@ -79,40 +81,74 @@ def gang(daemon, tmp_path):
     return submit
 
 
-@pytest.mark.parametrize(
-    "code",
-    [
-        "write('out/a.tmp'); rank or os.rename('out/a.tmp', 'out/a'); barrier()",
-        "write('out/a.tmp/model'); rank or shutil.rmtree('out/a.tmp'); barrier()",
-        "write('out/a.tmp'); rank or (link.recv(1), time.sleep(3), os.rename('out/a.tmp', 'a'))",
-    ],
-    ids=["renamed", "deleted", "after the other rank's end"],
+RENAME = "write('out/a.tmp'); rank or os.rename('out/a.tmp', 'out/a'); barrier()"
+AFTER_THE_END = (
+    "write('out/a.tmp'); rank or (link.recv(1), time.sleep(3), os.rename('out/a.tmp', 'a'))"
 )
-def test_a_directory_that_leaves_another_ranks_files_behind_is_named(gang, code):
-    job = gang(code)
-    [warning] = job.ended()["warnings"]
-    assert "--shared-dir" in warning
-    wait_for("the line", lambda: "directory out/a.tmp, in which rank 1 has files" in job.log())
+HALVES = {
+    "renamed": "write('earlier');" + RENAME,
+    "renamed after the other rank's end": AFTER_THE_END,
+    "renamed, and the name is used again": "write('earlier');" + RENAME + "; write('out/a.tmp')",
+    "copied and deleted": "write('out/a.tmp/model');"
+    "rank or (shutil.copytree('out/a.tmp', 'a'), shutil.rmtree('out/a.tmp')); barrier()",
+}
 
 
-def test_a_running_gang_is_told_so_too(gang):
-    job = gang("write('a'); rank or shutil.rmtree('a'); time.sleep(600)")
-    wait_for("the warning", lambda: job.shown()["warnings"])
+@pytest.mark.parametrize("code", HALVES.values(), ids=HALVES)
+def test_half_a_checkpoint_fails_ranks_with_directories_of_their_own(gang, code):
+    job = gang(code, *OWN, "--retries=1")
+    ended = job.ended()
+    assert (ended["state"], len(ended["attempts"])) == ("failed", 2)
+    assert "half a checkpoint" in ended["reason"]
+    wait_for("the line", lambda: "directory out/a.tmp, in which rank 1 has" in job.log())
+
+
+@pytest.mark.parametrize(
+    ("place", "code"),
+    [("'/v'", RENAME), ("'/v'", AFTER_THE_END), ("os.environ['HOSTD_OUTPUT']", RENAME)],
+    ids=["volume", "volume, after the other rank's end", "output"],
+)
+def test_half_a_checkpoint_outside_the_working_directory_fails_the_job(daemon, gang, place, code):
+    volume = f"runs-{secrets.token_hex(4)}"
+    assert daemon.hostctl("volume", "create", volume).returncode == 0
+    ended = gang(f"os.chdir({place}); {code}", f"--volume={volume}:/v").ended()
+    assert ended["state"] == "failed"
+    assert "half a checkpoint" in ended["reason"]
+
+
+@pytest.mark.long
+def test_a_running_gang_is_told_that_it_will_fail(gang):
+    job = gang(RENAME + "; time.sleep(600)", *OWN)
+    wait_for("the line", lambda: "will count as failed" in job.log(), deadline_s=120)
     assert job.cancel()["state"] == "cancelled"
 
 
+LEFTOVERS = {
+    "an old checkpoint": "write('1'); write('2'); rank or shutil.rmtree('1'); barrier()",
+    "an old checkpoint, renamed first": "write('1'); write('2');"
+    "rank or (os.rename('1', 'trash'), shutil.rmtree('trash')); barrier()",
+    "logs and generators": "write('a', 'rng_state_{}.pth'); write('a', 'rank{}.log');"
+    "rank or os.rename('a', 'b'); barrier()",
+}
+
+
+@pytest.mark.parametrize("code", LEFTOVERS.values(), ids=LEFTOVERS)
+def test_other_files_that_stay_behind_bring_only_a_warning(gang, code):
+    ended = gang(code, *OWN).ended()
+    assert (ended["state"], len(ended["warnings"])) == ("succeeded", 1)
+
+
 @pytest.mark.parametrize(
-    ("code", "options"),
+    "code",
     [
-        ("write('a'); time.sleep(rank); os.rename('a', 'b')", ()),
-        ("write(f'a{rank}'); rank or shutil.rmtree('a0'); barrier()", ()),
-        ("os.mkdir('a'); rank or os.rmdir('a'); barrier(); write('a')", ()),
-        ("write('a'); rank or os.rename('a', 'b'); barrier()", ("--shared-dir",)),
+        "write('a'); time.sleep(rank); os.rename('a', 'b')",
+        "write(f'a{rank}'); rank or shutil.rmtree('a0'); barrier()",
+        "os.mkdir('a'); rank or os.rmdir('a'); barrier(); write('a')",
     ],
-    ids=["each its own copy", "only its own files", "emptied before", "shared"],
+    ids=["each its own copy", "only its own files", "emptied before"],
 )
-def test_harmless_removals_get_no_warning(gang, code, options):
-    ended = gang(code, *options).ended()
+def test_harmless_removals_get_no_warning(gang, code):
+    ended = gang(code, *OWN).ended()
     assert (ended["state"], ended["warnings"]) == ("succeeded", [])
 
 

@@ -1,0 +1,101 @@
+"""Reports the files that a rank has left behind, and fails a gang that has half a checkpoint."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from hostd.errors import Error
+from hostd.ids import now_us
+from hostd.log import get_logger
+from hostd.model.conflicts import path_text
+from hostd.store import Store
+from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.jobs import AttemptEnd
+from hostd.store.work.rank_findings import Finding, ReportRankFinding
+
+log = get_logger(__name__)
+
+REPORT_S: Final = 30.0
+ADVICE: Final = (
+    "write checkpoints into a live volume, or into the working directory, which the ranks share if"
+    " their hosts have NFS"
+)
+_HALF: Final = (
+    "half a checkpoint is left: the ranks do not share a directory that one of them has {} and in"
+    " which another has shards; the log names it, and all files are kept; " + ADVICE
+)
+_LINES: Final[Mapping[Finding, str]] = {
+    "left_behind": "warning: rank {} has renamed or deleted the directory {}, in which rank {} has"
+    " files that stay behind",
+    "renamed_shards": "this job will count as failed: rank {} has renamed the directory {}, in"
+    " which rank {} has shards that stay behind",
+    "deleted_shards": "this job cannot succeed: rank {} has deleted the directory {}, in which rank"
+    " {} has its only shards",
+}
+
+
+class RankFiles:
+    """The findings of ``left_behind.py`` about one rank. Used on the event loop."""
+
+    def __init__(
+        self, store: Store, row: JobAttemptRow, directory: str, say: Callable[[str], None]
+    ) -> None:
+        self._store = store
+        self._row = row
+        self._prefix = os.fsencode(directory).rstrip(b"/") + b"/"
+        self._reported: set[Finding] = set()
+        self._own: set[Finding] = set()
+        self._say: Callable[[str], None] | None = say
+        self._unsaid: list[str] = []
+
+    def say(self, line: str) -> None:
+        """Write a line into the rank's log, or keep it if that is closed."""
+        (self._say or self._unsaid.append)(line)
+
+    def close_log(self) -> None:
+        """Keep further lines for ``take_unsaid``, because the rank has ended."""
+        self._say = None
+
+    def take_unsaid(self) -> tuple[str, ...]:
+        """Return the lines that another rank must write into its log."""
+        unsaid, self._unsaid = tuple(self._unsaid), []
+        return unsaid
+
+    async def report(self, finding: Finding, remover: int, path: bytes) -> None:
+        """Record a finding in the state, and name its directory in the log. Raises Error."""
+        if finding not in self._own:
+            self._own.add(finding)
+            name = path_text(path.removeprefix(self._prefix))
+            self.say(f"{_LINES[finding].format(remover, name, self._row.rank)}; {ADVICE}")
+        if finding not in self._reported:
+            command = ReportRankFinding(
+                at_us=now_us(), container_id=self._row.container_id, finding=finding
+            )
+            await self._store.propose(command, timeout_s=REPORT_S)
+            self._reported.add(finding)
+
+    async def judged(self, end: AttemptEnd) -> AttemptEnd:
+        """Return the rank's end, which is a failure if any rank has half a checkpoint.
+
+        A finding about a rank that has ended comes before the end of the rank that has caused it.
+        So one of the two always sees it. No further attempt follows, which would resume from it.
+        """
+        if end.outcome in ("cancelled", "lost"):
+            return end
+        try:
+            await self._store.barrier(timeout_s=REPORT_S)
+        except Error as error:
+            log.warning("a rank's end may miss a finding", id=end.container_id, why=error.text)
+        findings = self._own | await self._store.rank_findings.of_attempt(end.container_id)
+        if "renamed_shards" in findings:
+            reason = _HALF.format("renamed")
+        elif "deleted_shards" in findings and end.outcome == "succeeded":
+            reason = _HALF.format("deleted")
+        else:
+            return end
+        reason = f"{end.reason}; {reason}"
+        return replace(end, outcome="failed", reason=reason, had_wrong_content=True)
