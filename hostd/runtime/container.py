@@ -125,6 +125,7 @@ class Container:
         self._exec_serial = itertools.count(1)
         self._last_usage = Usage()
         self._loop = asyncio.get_running_loop()
+        self._freezes, self._freezing = 0, asyncio.Lock()
         self._ended: asyncio.Future[ContainerExit] = self._loop.create_future()
         exited = made.process.exited()
         exited.add_done_callback(self._on_exit)
@@ -385,12 +386,20 @@ class Container:
             ConflictError: they do not stop.
         """
         in_thread = functools.partial(self._loop.run_in_executor, self._host.executor)
+        self._freezes += 1  # Blocks may overlap, and the last one to end thaws.
         try:
-            if not await in_thread(self._cgroup.freeze, FREEZE_TIMEOUT_S):
-                raise ConflictError(f"container {self.id} could not be made to stand still")
+            async with self._freezing:
+                if not await in_thread(self._cgroup.freeze, FREEZE_TIMEOUT_S):
+                    raise ConflictError(f"container {self.id} could not be made to stand still")
             yield
         finally:
-            await asyncio.shield(in_thread(self._cgroup.thaw))
+            self._freezes -= 1
+            await asyncio.shield(self._thaw_unless_frozen())
+
+    async def _thaw_unless_frozen(self) -> None:
+        async with self._freezing:
+            if not self._freezes:
+                await self._loop.run_in_executor(self._host.executor, self._cgroup.thaw)
 
     def first_process(self, pipes: Pipes, lasts_as: str = "") -> ExecProcess:
         """PID 1 as if ``exec`` had started it; the container was created with these pipes."""
