@@ -64,6 +64,8 @@ class HeldEnds:
             return end
         if row.kind != "job":
             return None if any(each.kind == "volume" for each in under_way) else end
+        if row.rank and row.stop == "stopped" and not states:
+            return end  # Rank 0 has decided the gang's end, and may be lost with the directory.
         if shared_id is not None:
             states += [each.state for each in await self.store.saves.all(shared_id)]
         # A lab that was switched off for a week has not used up the time for trying.

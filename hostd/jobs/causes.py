@@ -101,8 +101,8 @@ def _missing_file(found: re.Match[str], job: JobRow) -> str:
         )
     if job.terms.nodes > 1 and all(e.path != job.program.directory for e in job.program.mounts):
         return (
-            "each rank has a working directory of its own: if another rank writes this file, submit"
-            " with --shared-dir, or use a live volume; --dry-run lists the files that go along"
+            "each rank has a working directory of its own: if another rank writes this file, use a"
+            " live volume or --shared-dir; --dry-run lists the files that go along"
         )
     return (
         "hostctl submit --dry-run lists the files that go along; a directory for results must be"

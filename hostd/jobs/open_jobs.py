@@ -420,6 +420,9 @@ class OpenJobs:
     def _begin(self, job: Job, part: int | None, start: Start, now_us: int) -> None:
         gang, placements = None, list(start.placements)
         if job.terms.of_task(part).nodes:
+            # Rank 0 goes where the job's shared directory is, so that this need not move.
+            tie = job.volumes and self._allocator.live_volumes.get(job.volumes[0].volume_id)
+            placements.sort(key=lambda each: not tie or each.host_id != tie.host_id)
             gang, placements = form_gang(
                 placements, job.terms.network, lambda host_id: self._host(host_id).address
             )

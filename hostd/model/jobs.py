@@ -182,7 +182,9 @@ class NewJob(Record, frozen=True, kw_only=True):
     notify: Annotated[list[_Short], Meta(max_length=20)] = []
     is_held: bool = False
     has_shared_directory: bool = False
-    """All ranks and tasks have one live working directory."""
+    """All ranks and tasks have one live working directory. A gang has one anyway where it can."""
+    has_own_directories: bool = False
+    """Each rank of a gang has a working directory of its own."""
     is_warm: bool = False
     """A Python script is forked from a template that has run its leading imports."""
     score: Annotated[str, Meta(max_length=124)] | UnsetType = UNSET

@@ -90,6 +90,7 @@ class Job(Shareable):
         nodes: int | None = None,
         spread: bool | None = None,
         shared_dir: bool | None = None,
+        no_shared_dir: bool | None = None,
         ends_with: str | None = None,
         network: str | None = None,
         rdma: bool | None = None,

@@ -10,7 +10,7 @@ GROUPS = {
         "pip requirements extra python apt setup build-ssh build-secret no-project"
         " image entrypoint workspace no-workspace warm"
     ),
-    "Files and variables": "env host-dir gitignore no-files shared-dir",
+    "Files and variables": "env host-dir gitignore no-files shared-dir no-shared-dir",
     "Where the job runs": "gpu-memory host label cloud",
     "When the job starts": "priority class begin hold schedule",
     "Interruptions and failures": "resumable resume-args retries signal grace notify",

@@ -314,7 +314,9 @@ class Provenance:
             user_id=who.user_id,
             copies=tuple(copies.values()),
         )
-        await self.store.propose(await self._without_ignored(row, command))
+        await self.store.propose(
+            await self._without_ignored(row, await self._with_code(row, command))
+        )
         await self.jobs.shared_directories.places.tell_scheduler()
         await self.job_controller.catch_up()
         added = await self.store.jobs.get(new)
@@ -343,6 +345,17 @@ class Provenance:
             )
         return added, notes
 
+    async def _with_code(self, row: JobRow, command: AddReplay) -> AddReplay:
+        """Let the copy of a shared directory begin with the code that the job was given last."""
+        if (shared := await self.store.live_volumes.of_job(row.id)) is None:
+            return command
+        code = await self.jobs.shared_directories.code_of(row.layers, row.program.directory)
+        copies = (
+            replace(e, image_id=code, of_image_id=e.image_id) if e.of_id == shared.id else e
+            for e in command.copies
+        )
+        return replace(command, copies=tuple(copies))
+
     async def _without_ignored(self, row: JobRow, command: AddReplay) -> AddReplay:
         """Return a replay as its owner may have it: a colleague gets no file that git ignores."""
         if is_same_person(command.owner, row.owner):
@@ -360,7 +373,9 @@ class Provenance:
                 image = await ignored.directory_for_reader(row, image)
             elif copy.of_id in sources and (job := await self.store.jobs.get(sources[copy.of_id])):
                 image = await ignored.input_for_reader(job, image)
-            copies.append(replace(copy, image_id=image, of_image_id=copy.image_id))
+            copies.append(
+                replace(copy, image_id=image, of_image_id=copy.of_image_id or copy.image_id)
+            )
         made = {e.image_id for e in copies if e.image_id != e.of_image_id}
         if made := made | (set(layers) - set(row.layers)):
             await self.jobs.copies.secure(images=made)

@@ -93,11 +93,6 @@ class JobUpdates:
         new_code = wanted.source is not None or wanted.takes_workspace
         if new_code or wanted.image_id is not None:
             refuse_unbuilt(found, "changing its code or its packages")
-        if new_code and await self.store.live_volumes.of_job(found.row.id):
-            raise ConflictError(
-                f"the code of {found.title} lies in its shared directory, among its results",
-                hint=f"edit it there with hostctl job open {found.id}, or submit the job again",
-            )
         if not (_given(wanted) or wanted.rerun):
             raise InvalidError("the request changes nothing", hint="give time_s, for example")
         if found.position is not None and wanted.command is not None:
@@ -169,10 +164,19 @@ class JobUpdates:
                 notes.append("all tasks of the array get this code and these packages")
             terms = revision.terms.of_task(found.position)
             notes += await self.jobs.cuda_notes(terms, revision.program, revision.layers)
+            if wanted.source is not None or wanted.takes_workspace:
+                await self._replace_shared_code(found, revision, wanted)
             await self._store(found, revision, wanted)
             for each in opened:
                 await self.job_workspaces.close(each)
             return notes
+
+    async def _replace_shared_code(self, found: Found, new: Revision, wanted: JobUpdate) -> None:
+        """Put new code into a job's shared directory, unless the revision will be refused."""
+        status = found.row.status
+        has_ended = bool(status.ended_at_us or status.is_cancelled)
+        if status.state != "running" and (wanted.rerun or not has_ended):
+            await self.jobs.shared_directories.replace_code(found.row, new.layers)
 
     async def _check_named_machines(self, found: Found, wanted: JobUpdate, who: str) -> None:
         """Let only a job's owner name a rented machine, which then gets the job's secrets."""

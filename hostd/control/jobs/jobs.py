@@ -127,10 +127,9 @@ class Jobs:
         self.check_count(jobs, owner)
         request = _request(command)
         shared = self.shared_directories
-        if wanted.has_shared_directory:
-            shared.check(command)
+        shared.check(command, wanted)
         await self.monitor.check_with_new_hosts(lambda: self.check_possible(request))
-        place = await shared.place_for(request) if wanted.has_shared_directory else None
+        place = await shared.place_for(command, wanted, request)
         notes += await self._queue_notes(request, wanted) + pipeline_notes(command, wanted)
         notes += await input_notes(store, command)
         if not is_dry:
@@ -205,9 +204,7 @@ class Jobs:
             gpu=list(row.terms.gpu),
             mounts=list(row.program.mounts),
         )
-        place = None
-        if wanted.has_shared_directory:
-            place = await self.shared_directories.place_for(_request(command))
+        place = await self.shared_directories.place_for(command, wanted, _request(command))
         return await self._with_root(
             command, wanted, None, place, checks_program=stored.checks_program
         )

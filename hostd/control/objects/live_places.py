@@ -89,7 +89,11 @@ class LivePlaces:
             [e.name for e in hosts.values() if NFS not in e.offers],
         )
         named = ", ".join(sorted(lacking)[:NAMED_MAX])
-        if row.is_shared:
+        is_away = own is None or not own.is_reachable
+        # A gang takes its directory along, unless that lies on a host that no other can mount.
+        can_move = len(lacking) < len(hosts) and (own is None or is_away or NFS in own.offers)
+        is_free = row.follows_gang and can_move
+        if row.is_shared or is_free:
             why = named and f"NFS is missing on {named} (hostctl doctor there says why)"
         elif row.is_one_host:
             why = "it was made with --one-host"
@@ -101,9 +105,10 @@ class LivePlaces:
             why = "no other host has NFS (hostctl doctor there says why)"
         else:
             why = "other hosts get it only once no work has it mounted"
-        is_away = own is None or not own.is_reachable
         name = row.host_name or row.host_id
-        return LiveTie(row.title, row.host_id, name, row.is_shared, is_away, why)
+        return LiveTie(
+            row.title, row.host_id, name, row.is_shared or is_free, is_away and not is_free, why
+        )
 
     async def tell_scheduler(self) -> list[LiveRow]:
         """Bring the scheduler's view of the live volumes up to date, and return them."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Final
 
 from hostd.clock import Clock, scaled
@@ -23,7 +22,7 @@ from hostd.model.live_volumes import (
     VolumeKindInfo,
     VolumeMove,
 )
-from hostd.runtime.homes.home_sizes import LIVE_VOLUMES
+from hostd.runtime.volumes.live.moving import loss_text
 from hostd.runtime.volumes.live.requests import LiveRequests, age_text
 from hostd.scheduler.live_volumes import in_words
 from hostd.store import Store
@@ -115,7 +114,7 @@ class LiveVolumeControl:
         size_bytes = 0 if row.is_dormant or not row.host_name else await self._size_bytes(row.id)
         place = await self.places.choose(settings, size_bytes, avoided=[row.host_id])
         if not row.host_name or (wanted.force and self.requests.is_away(row)):
-            await self._place(row.id, row.epoch, place, is_forced=True, loss=_loss_of(row))
+            await self._place(row.id, row.epoch, place, is_forced=True, loss=loss_text(row))
         else:
             await self._hand_over(row, place)
 
@@ -198,21 +197,10 @@ class LiveVolumeControl:
             await self._place(row.id, row.epoch, None)
         elif not row.host_name or (states.get(row.host_id) == "leaving" and not row.users):
             await self._move(row, VolumeMove())
-        elif row.is_saved and not (row.users or row.is_dormant):
+        elif row.is_saved and not (row.users or row.is_dormant or row.follows_gang):
             for host in (each for each in self.places.hosts() if each.id == row.host_id):
                 place = self.places.on(host, is_one_host=row.is_one_host)
                 if row.is_shared and NFS in host.offers and len(states) > 1:
                     return  # The other hosts may only be away.
                 if place.is_shared != row.is_shared and row == await self.find(row.id):
                     await self._place(row.id, row.epoch, place)
-
-
-def _loss_of(row: LiveRow) -> str:
-    if row.is_saved:
-        return ""
-    saved_at = datetime.fromtimestamp(row.saved_at_us / 1e6, UTC)
-    return (
-        f"it went on from a copy that was {age_text(row)} old ({saved_at:%Y-%m-%d %H:%M:%S} UTC);"
-        f" later changes are on host {row.host_name or row.host_id} alone, which keeps"
-        f" {LIVE_VOLUMES}/{row.directory_name} in its data directory until an admin deletes it"
-    )

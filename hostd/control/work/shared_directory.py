@@ -1,7 +1,8 @@
-"""Gives the ranks or tasks of a job one working directory: ``submit --shared-dir``.
+"""Gives one working directory to the ranks of a gang, and with ``--shared-dir`` to any job.
 
 The directory is a live volume without a name, which lasts as long as the job's record. Its first
-version is the job's code, and what differs from that counts among the job's saved files.
+version is the job's code, and what differs from that counts among the job's saved files. A gang
+takes it along to the host of each attempt's rank 0 (``runtime/volumes/live/moving.py``).
 """
 
 from __future__ import annotations
@@ -22,14 +23,18 @@ from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.fs.tree import merge_layer
 from hostd.fs.versions.patching import save_with_pieces, tree_with_pieces
 from hostd.fs.volumes import empty_volume
-from hostd.ids import ImageId
+from hostd.ids import ImageId, is_guest
 from hostd.model import ImageConfig, VolumeMount
+from hostd.model.jobs import NewJob
+from hostd.model.live_volumes import NFS
 from hostd.peer.storage.copies import Copies
+from hostd.runtime.volumes.live.requests import LiveRequests, Request
 from hostd.scheduler import feasible
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import AllocationRequest
 from hostd.store import CommitVolume, Store
 from hostd.store.files.live_volumes import CreateLiveVolume, Place
+from hostd.store.work.job_records import JobRow
 from hostd.store.work.jobs import AddJob
 
 
@@ -42,12 +47,15 @@ class SharedDirectories:
     fs: FileSystem
     copies: Copies
     places: LivePlaces
+    requests: LiveRequests
 
-    def check(self, job: AddJob) -> None:
-        """Raise why a job's other options do not allow a shared directory."""
-        directory = job.program.directory.rstrip("/") + "/"
-        covering = (m for m in job.program.mounts if directory.startswith(m.path.rstrip("/") + "/"))
-        if job.terms.is_as_user or directory == "/" or next(covering, None):
+    def check(self, job: AddJob, wanted: NewJob) -> None:
+        """Raise why a job's other options do not allow the shared directory that it asks for."""
+        if not wanted.has_shared_directory:
+            return
+        if wanted.has_own_directories:
+            raise InvalidError("--shared-dir and --no-shared-dir exclude each other")
+        if not _is_own_directory(job):
             raise InvalidError(
                 f"--shared-dir cannot share {job.program.directory}, which is / or lies in a mount",
                 hint="leave the option out; a live volume is shared without it",
@@ -60,24 +68,54 @@ class SharedDirectories:
                 option="shared-dir",
             )
 
-    async def place_for(self, request: AllocationRequest) -> Place:
-        """Choose the host of a job's directory. Raises NoCapacityError."""
+    async def place_for(
+        self, job: AddJob, wanted: NewJob, request: AllocationRequest
+    ) -> Place | None:
+        """Choose the first host of a job's shared directory, or None if it gets none.
+
+        Raises:
+            NoCapacityError: the job asks for one, and fits on no hosts that could mount it.
+        """
+        if not (wanted.has_shared_directory or _shares_by_default(job, wanted)):
+            return None
         await self.places.monitor.hear_from_new_hosts()
         hosts = sorted(
             self.places.hosts(), key=lambda e: self._suitability(e, request), reverse=True
         )
+        needs = (*request.constraints.needs, NFS)
+        through_nfs = changed(request, constraints=request.constraints._replace(needs=needs))
         for host in hosts:
             place = self.places.on(host, is_one_host=False)
-            alone = changed(request, constraints=request.constraints._replace(only_host=host.id))
-            try:
-                self.places.allocator.check_possible(request if place.is_shared else alone)
-            except NoCapacityError:
-                continue
-            return place
+            if place.is_shared and self._is_possible(through_nfs):
+                return place
+            is_allowed = wanted.has_shared_directory or not await self._has_choice(request, host)
+            if is_allowed and self._is_possible(_only_on(host, request)):
+                return place
+        if not wanted.has_shared_directory:
+            return None
         raise NoCapacityError(
             "the job fits on no single host, and --shared-dir needs NFS to span several",
             hint="hostctl doctor on each host says what it lacks for NFS",
         )
+
+    async def _has_choice(self, request: AllocationRequest, host: Host) -> bool:
+        """Return whether another host could take a rank. Nothing must then tie the gang to one."""
+        known = {each.id: each for each in self.places.hosts()}
+        for other in await self.store.hosts.all():
+            if other.id == host.id or is_guest(other.id) or other.state == "removed":
+                continue
+            if other.id not in known:  # It is away, and this leader does not know what it has.
+                return True
+            if self._is_possible(_only_on(known[other.id], changed(request, count=1))):
+                return True
+        return False
+
+    def _is_possible(self, request: AllocationRequest) -> bool:
+        try:
+            self.places.allocator.check_possible(request)
+        except NoCapacityError:
+            return False
+        return True
 
     def _suitability(self, host: Host, request: AllocationRequest) -> tuple[float, ...]:
         free = self.places.allocator.ledger.accounts[host.id].free
@@ -100,10 +138,7 @@ class SharedDirectories:
 
     async def add_to[J: AddJob](self, job: J, place: Place, *, now_us: int) -> J:
         """Create the volume, and return the job with its mount. Without the job, it expires."""
-        for layer in job.layers:
-            await self.fs.have_index(layer)
-        image = await asyncio.to_thread(self._first_version, job.layers, job.program.directory)
-        await self.copies.secure(images=[image])
+        image = await self.code_of(job.layers, job.program.directory)
         manifest = self.images.manifest(image)
         volume_id = "vo-" + hashlib.sha256(job.id.encode()).hexdigest()[:26]
         users = await self.store.users.all()
@@ -134,6 +169,22 @@ class SharedDirectories:
         mounts = VolumeMount(path=job.program.directory, volume_id=volume_id), *job.program.mounts
         return replace(job, program=replace(job.program, mounts=mounts))
 
+    async def replace_code(self, job: JobRow, layers: Sequence[ImageId]) -> None:
+        """Make the changes of a job's new layers in its shared directory, if it has one."""
+        if (shared := await self.store.live_volumes.of_job(job.id)) is not None:
+            images = [await self.code_of(e, job.program.directory) for e in (job.layers, layers)]
+            if images[0] != images[1]:
+                request = Request("apply", shared.id, shared.epoch, tuple(images))
+                await self.requests.send(shared, request)
+
+    async def code_of(self, layers: Sequence[ImageId], directory: str) -> ImageId:
+        """Store and replicate what a job's layers have in its working directory."""
+        for layer in layers:
+            await self.fs.have_index(layer)
+        image = await asyncio.to_thread(self._first_version, layers, directory)
+        await self.copies.secure(images=[image])
+        return image
+
     def _first_version(self, layers: Sequence[ImageId], directory: str) -> ImageId:
         tree = empty_volume()
         for layer in reversed(layers):
@@ -141,3 +192,25 @@ class SharedDirectories:
             if found is not None and found.is_dir:
                 tree = merge_layer(tree, Tree(found))
         return save_with_pieces(self.images, tree, ImageConfig())
+
+
+def _is_own_directory(job: AddJob) -> bool:
+    """Return whether the working directory lies in the job's own layer, and is not all of it."""
+    directory = job.program.directory.rstrip("/") + "/"
+    covering = (m for m in job.program.mounts if directory.startswith(m.path.rstrip("/") + "/"))
+    return not (job.terms.is_as_user or directory == "/" or next(covering, None))
+
+
+def _shares_by_default(job: AddJob, wanted: NewJob) -> bool:
+    """Return whether a job is a gang whose ranks should share their directory.
+
+    The tasks of an array must not meet in one, and a workspace's whole home is no job's result.
+    """
+    home, directory = job.program.env.get("HOME", ""), job.program.directory.rstrip("/")
+    has_home = bool(job.program.workspace) and f"{home}/".startswith(f"{directory}/")
+    is_one_gang = job.terms.nodes > 1 and not job.terms.array
+    return is_one_gang and not (wanted.has_own_directories or has_home) and _is_own_directory(job)
+
+
+def _only_on(host: Host, request: AllocationRequest) -> AllocationRequest:
+    return changed(request, constraints=request.constraints._replace(only_host=host.id))

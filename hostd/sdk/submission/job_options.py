@@ -545,9 +545,15 @@ OPTIONS = (
     Option("spread", help="Place each rank on a different host.", kind=bool),
     Option(
         "shared-dir",
-        help="Give all ranks or tasks one live working directory, which becomes the job's files.",
+        help="Give all tasks of an array one working directory, as the ranks of a gang have.",
         kind=bool,
         field="has_shared_directory",
+    ),
+    Option(
+        "no-shared-dir",
+        help="Give each rank a working directory of its own, on its host's disk.",
+        kind=bool,
+        field="has_own_directories",
     ),
     Option(
         "ends-with",

@@ -16,6 +16,7 @@ from hostd.errors import ConflictError
 from hostd.ids import HostId, ImageId
 from hostd.store import objects, volumes
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.files import fences
 from hostd.store.reading import Reader
 
 TEMPLATE_PREFIX: Final = "tp-"
@@ -105,6 +106,8 @@ class PlaceVolume(Change, frozen=True, kw_only=True):
     place: Place | None
     is_forced: bool = False
     loss: str = ""
+    container_id: str = ""
+    """The rank that moves its gang's directory. It is rejected if that rank was given up."""
 
 
 class ClaimLiveVolume(Change, frozen=True, kw_only=True):
@@ -182,6 +185,8 @@ def copy_place(db: sqlite3.Connection, index: int, of_id: str, copy_id: str, job
 def _place(db: sqlite3.Connection, index: int, command: PlaceVolume) -> None:
     key, place = command.volume_id, command.place
     _require_epoch(db, key, command.epoch)
+    if command.container_id:
+        fences.require_unfenced(db, command.container_id)
     sql = "SELECT title FROM live_claims WHERE volume_id = ? AND container_id NOT LIKE ? ORDER BY 1"
     user = db.execute(sql, (key, f"{TEMPLATE_PREFIX}%")).fetchone()
     if user and not command.is_forced:
@@ -312,6 +317,8 @@ class LiveRow(msgspec.Struct, frozen=True, array_like=True):
     """The name is empty if the host is not part of the cluster any more."""
     has_job_ended: bool
     claims: list[Claim]
+    follows_gang: bool = False
+    """It is the directory of an open gang, and each attempt brings it to the host of its rank 0."""
 
     @property
     def title(self) -> str:
@@ -363,7 +370,9 @@ SELECT json_array(
     coalesce((SELECT name FROM hosts WHERE id = l.host_id AND state != 'removed'), ''),
     EXISTS (SELECT 1 FROM jobs WHERE id = l.job_id AND ended_at_us > 0),
     json((SELECT json_group_array(json_array(container_id, c.host_id, title, writes, has_ended))
-          FROM live_claims c WHERE c.volume_id = l.volume_id))
+          FROM live_claims c WHERE c.volume_id = l.volume_id)),
+    EXISTS (SELECT 1 FROM jobs WHERE id = l.job_id AND ended_at_us = 0
+            AND json_extract(terms, '$.nodes') > 0 AND json_extract(terms, '$.array') IS NULL)
 ) FROM live_volumes l
 """
 _decoder = msgspec.json.Decoder(LiveRow, strict=False)

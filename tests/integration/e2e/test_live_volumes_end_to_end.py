@@ -295,8 +295,8 @@ def test_a_shared_directory_is_an_input_is_shared_and_is_new_for_each_scheduled_
 
 
 def test_a_rank_that_misses_a_file_is_told_of_the_shared_directory(lab):
-    words = ("submit", "--no-files", "--wait", "--nodes", "2", "--cpu", "0.1", "cat prepared.bin")
-    assert "--shared-dir" in refusal(lab.ada, *words)
+    words = ("submit", "--no-files", "--wait", "--nodes", "2", "--cpu", "0.1", "--no-shared-dir")
+    assert "--shared-dir" in refusal(lab.ada, *words, "cat prepared.bin")
 
 
 @pytest.fixture(scope="module")

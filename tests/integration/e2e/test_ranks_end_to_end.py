@@ -25,7 +25,7 @@ def write(directory, name="shard{}"):
         file.write("weights")
     barrier()
 """
-OWN = ()
+OWN = ("--no-shared-dir",)
 WORKER = """
 import os, signal, sys, time
 def note(number, _):
@@ -121,6 +121,41 @@ def test_a_running_gang_is_told_that_it_will_fail(gang):
     job = gang(RENAME + "; time.sleep(600)", *OWN)
     wait_for("the line", lambda: "will count as failed" in job.log(), deadline_s=120)
     assert job.cancel()["state"] == "cancelled"
+
+
+def test_the_ranks_share_their_directory_without_any_option(daemon, gang):
+    job = gang(RENAME)
+    assert (job.ended()["state"], job.shown()["warnings"]) == ("succeeded", [])
+    listed = daemon.client().request("GET", f"/api/v1/jobs/{job.id}/files")["items"]
+    files = [each["path"] for each in listed if each["type"] == "file"]
+    assert files == ["out/a/shard0", "out/a/shard1"]
+
+
+def test_new_code_reaches_the_shared_directory_and_the_replay(daemon, gang, tmp_path):
+    job = gang("write('kept'); raise SystemExit(1)")
+    assert job.ended()["state"] == "failed"
+    (tmp_path / "train.py").write_text("import os; print('new code', os.path.exists('kept'))")
+    done = daemon.hostctl("job", "rerun", job.id, "--code", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert "new code True" in daemon.hostctl("attach", job.id).stdout
+    assert "new code False" in daemon.hostctl("job", "replay", job.id, "--wait").stdout
+
+
+def test_each_save_of_a_shared_directory_has_the_files_of_one_moment(daemon, gang):
+    job = gang("""
+for step in range(10**9 if rank == 0 else 0):
+    for number in range(300):
+        os.symlink(str(step), "new"); os.rename("new", f"link{number}")
+    step or print("ready", flush=True)
+""")
+    wait_for("its start", lambda: "ready" in job.log())
+    for _ in range(5):
+        listed = daemon.client().request("GET", f"/api/v1/jobs/{job.id}/files")["items"]
+        targets = {each["path"]: each["target"] for each in listed}
+        steps = [int(targets[f"link{number}"]) for number in range(300)]
+        assert steps == sorted(steps, reverse=True)
+        assert steps[0] - steps[-1] <= 1
+    job.cancel()
 
 
 LEFTOVERS = {

@@ -19,6 +19,7 @@ async def test_a_checkpoint_that_is_renamed_during_a_reading_is_saved_whole(tmp_
         run_dir=tmp_path,
         images=images,
         locate=None,
+        fs=SimpleNamespace(blob_losses=lambda: 0),
     )
     volume = HostedVolume(parts, None, "vo-1.1")
     (unfinished := volume.directory.path / "final.tmp").mkdir(parents=True)
@@ -32,8 +33,8 @@ async def test_a_checkpoint_that_is_renamed_during_a_reading_is_saved_whole(tmp_
         return update
 
     monkeypatch.setattr(ChangeReader, "read", read_while_ranks_write)
-    row = SimpleNamespace(job_id="fc-1", users=["rank"], status=LiveStatus())
-    image, _ = volume._read(row, 0, is_last=False)
+    row = SimpleNamespace(job_id="fc-1", users=["rank"], status=LiveStatus(), follows_gang=False)
+    image, _ = await volume._read(row, is_last=False)
     saved = view_of(images, image).tree.root.children
     assert {name: set(node.children) for name, node in saved.items()} == {
         b"final": {b"shard0", b"shard1"}

@@ -28,6 +28,7 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.runtime.volumes.live import owners
+from hostd.runtime.volumes.live.moving import placed_for
 from hostd.runtime.volumes.live.nfs_client import NFSClient, ServerAddress
 from hostd.runtime.volumes.live.parts import LiveParts
 from hostd.runtime.volumes.live_mount import LiveMount
@@ -57,6 +58,7 @@ class AttachedLiveVolume:
     async def open(self, row: LiveRow) -> BindMount:
         """Claim and mount the volume. ``close`` must follow, also after an error."""
         parts, author, self.row = self._parts, self.user.author, row
+        row = self.row = await placed_for(parts, row, self.container_id, self.user.notify)
         if not row.is_shared and row.host_id != parts.cluster.host_id:
             raise ConnectionError(f"{row.title} can be mounted on host {row.host_name} alone")
         await self._note_first_version(row)

@@ -6,7 +6,8 @@ import asyncio
 import math
 import stat
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Final
 
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from hostd.clock import scaled
 from hostd.errors import ConflictError, ContainerStartError, DaemonStoppedError, Error
-from hostd.fs import Tree
+from hostd.fs import Node, Tree
 from hostd.fs.durable import storage_errors
 from hostd.fs.saving.directory_saver import DirectorySaver
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S, SAVE_SHARE
@@ -23,13 +24,15 @@ from hostd.fs.versions.compare import layer_between
 from hostd.ids import ImageId, new_id, now_us
 from hostd.model.conflicts import files_text, path_text
 from hostd.peer.trust import server_name_of
-from hostd.runtime.finishing import finish_in_thread
+from hostd.runtime.finishing import finish, finish_in_thread
 from hostd.runtime.homes.home_sizes import HomeSizes
 from hostd.runtime.homes.saved_directory import ContentCheck
 from hostd.runtime.saving.sources.live_directory import LiveSource
 from hostd.runtime.volumes.live.directory import SQLITE_PAGE_BYTES_MIN
+from hostd.runtime.volumes.live.holding import relay_held, writers_frozen
 from hostd.runtime.volumes.live.nfs_server import NFSServer
 from hostd.runtime.volumes.live.parts import LiveParts
+from hostd.runtime.volumes.live.relay_program import HOLD_S_MAX
 from hostd.runtime.volumes.live.requests import Action, Request
 from hostd.shared.units import MIB, size_text
 from hostd.store.files.live_volumes import LiveRow, LiveStatus, ReportLiveVolume, SaveLiveVolume
@@ -42,8 +45,10 @@ UNSETTLED_EVERY_S: Final = scaled(5.0)
 """A save that has met a problem is repeated so soon once all writers have ended."""
 SERVER_IDLE_S: Final = scaled(60.0)
 READINGS_MAX: Final = 3
-"""A job's shared directory is read again until nothing has changed, but at most so often. One
-reading may find a checkpoint's first shard too early, and the file that names it as whole later."""
+"""A job's shared directory is read again until nothing has changed, but at most so often."""
+HOLDS_S: Final = (5.0, 20.0, HOLD_S_MAX)
+"""If a gang's directory has still changed then, it is held for a last pass. These are the limits of
+the tries, which stay far below NCCL's timeout of ten minutes."""
 
 
 class HostedVolume:
@@ -224,11 +229,8 @@ class HostedVolume:
         number, newest = await parts.writer.newest(self.id)
         if self.directory.saved() in (None, newest):
             await parts.fs.have_index(newest)
-        read = partial(self._read, row, parts.fs.blob_losses(), is_last=action == "hand_over")
         with self._sizes.while_saving(self.name):
-            if (found := await finish_in_thread(read)) is None:
-                raise DaemonStoppedError("the volume's host is stopping")
-        image, status = found
+            image, status = await self._read(row, is_last=action == "hand_over")
         if self.is_recovered and number and image != newest:
             await self._keep_last_save(row, newest, image)
         if image != newest or action == "hand_over":
@@ -285,10 +287,41 @@ class HostedVolume:
         if changes is not None:
             await parts.writer.keep_shrunk(self.id, lambda _: changes)
 
-    def _read(
-        self, row: LiveRow, blob_losses: int, *, is_last: bool
-    ) -> tuple[ImageId, LiveStatus] | None:
-        """Store the changed files and find what their users must know. None means cancelled."""
+    async def _read(self, row: LiveRow, *, is_last: bool) -> tuple[ImageId, LiveStatus]:
+        """Store the changed files, and find what their users must know."""
+        updates: list[Node | None] = []
+        read = partial(self._read_once, updates, self._parts.fs.blob_losses(), is_last=is_last)
+        image = await finish_in_thread(read)
+        while row.job_id and row.users and updates[-1] and len(updates) < READINGS_MAX:
+            image = await finish_in_thread(read)
+        if row.follows_gang and row.users and updates[-1]:
+            image = await self._read_held(row, read)
+        return image, await finish_in_thread(partial(self._status, row, updates))
+
+    async def _read_held(self, row: LiveRow, read: Callable[[], ImageId]) -> ImageId:
+        """Return the files of one moment. A pass that takes too long shortens the next."""
+        for limit_s in HOLDS_S:
+            async with self._held(row):
+                reading = asyncio.create_task(finish_in_thread(read))  # noqa: TID251 - awaited below
+                try:
+                    is_in_time = bool((await asyncio.wait([reading], timeout=limit_s))[0])
+                except asyncio.CancelledError:
+                    await finish(reading)
+                    raise
+            image = await reading
+            if is_in_time:
+                return image
+        raise ConflictError(f"the ranks write more than can be read in a pause of {HOLD_S_MAX:g}s")
+
+    def _held(self, row: LiveRow) -> AbstractAsyncContextManager[None]:
+        if row.is_shared:
+            return relay_held(self.server.directory)
+        allocations = (self._parts.allocations.get(each.container_id) for each in row.claims)
+        containers = (each.container for each in allocations if each is not None)
+        return writers_frozen([each for each in containers if each and each.is_running])
+
+    def _read_once(self, updates: list[Node | None], blob_losses: int, *, is_last: bool) -> ImageId:
+        """Make one pass, and add what has changed since the one before to a list. Blocks."""
         directory = self.directory
         saver = self._saver = self._saver or DirectorySaver(
             self._parts.images,
@@ -301,14 +334,17 @@ class HostedVolume:
         saver.reader.allows_partial = True
         try:
             image = self._check.save(saver, blob_losses, is_last=is_last)
-            updates = [saver.last_update]
-            while row.job_id and row.users and updates[-1] and len(updates) < READINGS_MAX:
-                image = saver.save()
-                updates.append(saver.last_update)
         except InterruptedError:
-            return None
+            raise DaemonStoppedError("the volume's host is stopping") from None
+        updates.append(saver.last_update)
         if image != directory.saved():
             directory.note(image)
+        return image
+
+    def _status(self, row: LiveRow, updates: Sequence[Node | None]) -> LiveStatus:
+        """Return what the users must know after these passes. Blocks."""
+        directory, saver = self.directory, self._saver
+        assert saver is not None, self.name
         databases = [row.status.wal_file.encode()] if row.status.wal_file else []
         has_other_owners = False
         for path, node in (entry for each in updates if each for entry in Tree(each).walk()):
@@ -326,7 +362,7 @@ class HostedVolume:
                 " version may have an earlier or incomplete copy until the writing pauses"
             )
         wal_file = path_text(next(filter(directory.is_wal_database, databases), b""))
-        return image, LiveStatus(problem=problem, wal_file=wal_file)
+        return LiveStatus(problem=problem, wal_file=wal_file)
 
     async def _check_quotas(self, row: LiveRow, size_bytes: int) -> str:
         """Return a warning, and stop the writers if they ignore it. A disk cannot refuse them."""

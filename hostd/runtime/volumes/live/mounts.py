@@ -31,6 +31,8 @@ EXIT_S: Final = 2.0
 """A killed container that is still there after so long is taken to wait for its absent server."""
 FLUSH_S: Final = 20.0
 """A killed container has so long to write out its open files, if the server is there."""
+GANG_WAIT_S: Final = scaled(300.0)
+"""Ranks that outlast rank 0 wait so long for its host, which has their directory."""
 WRITING_BYTES, WRITING_S = 256 * 1024, 300.0
 """A container counts as writing if it has written so much, anywhere, within about so long."""
 
@@ -42,6 +44,7 @@ class _Watch:
         self.volume, self._allocations = volume, allocations
         self._is_waiting = self._is_revoked = self._has_dropped = False
         self._told: set[str] = set()
+        self._reached_s = time.monotonic()
         self._written_bytes, self._sampled_s = (0, 0), time.monotonic()
 
     @property
@@ -109,8 +112,20 @@ class _Watch:
             await asyncio.to_thread(volume.client.keep_relay)
         if self._is_running():
             self._warn(row)
+            await self._check_rank_0(parts, row)
         if not volume.mount.read_only:
             await self._check_writes(row, must_stop=row.status.stops > before.status.stops)
+
+    async def _check_rank_0(self, parts: LiveParts, row: LiveRow) -> None:
+        """Requeue a gang whose directory is away. The leader does so only if a rank runs there."""
+        if not (row.follows_gang and self._is_waiting and parts.requests.is_away(row)):
+            self._reached_s = time.monotonic()
+        elif time.monotonic() > self._reached_s + GANG_WAIT_S:
+            rows = await parts.store.jobs.attempts(row.job_id, 0)
+            is_watched = any(e.host_id == row.host_id and not e.ended_at_us for e in rows)
+            allocation = self._allocations.get(self.volume.container_id)
+            if not is_watched and allocation is not None and allocation.requeue is not None:
+                allocation.requeue(f"host {row.host_name} is away with {row.title}", 0)
 
     def _is_claimed(self, row: LiveRow) -> bool:
         return any(each.container_id == self.volume.container_id for each in row.claims)
@@ -157,8 +172,7 @@ class LiveMounts:
     """Makes and watches the mounts. Used on the event loop."""
 
     def __init__(self, parts: LiveParts) -> None:
-        self.allocations: dict[str, Allocation] = {}
-        """The same object as ``Allocations.unclosed``."""
+        self.allocations = parts.allocations
         self._parts, self._directory = parts, parts.run_dir / "live-mounts"
         self._watches: dict[str, _Watch] = {}
 

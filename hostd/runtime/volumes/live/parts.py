@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from hostd.fs import FileSystem, ImageStore
 from hostd.fs.garbage import Secure
@@ -17,6 +18,9 @@ from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import Store
 from hostd.store.files.live_volumes import ClaimLiveVolume, EndLiveClaims, LiveRow
+
+if TYPE_CHECKING:
+    from hostd.runtime.allocation import Allocation
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,6 +40,8 @@ class LiveParts:
     run_dir: Path
     claims: set[tuple[str, str]] = field(default_factory=set)
     """The pairs of a volume and a container that this host holds. Its other claims are stale."""
+    allocations: dict[str, Allocation] = field(default_factory=dict)
+    """The same object as ``Allocations.unclosed``."""
 
     @property
     def servers(self) -> Path:

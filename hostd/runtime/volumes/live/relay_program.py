@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import json
 import os
 import select
@@ -31,13 +32,16 @@ NFS_ADDRESS = ("127.0.0.1", 2049)
 MAGIC, GREETING_BYTES = b"live/1", 128
 ORDERS, NAMESPACE, SOCKET, WAITING = "orders", "net", "socket", "waiting"
 """Names in the directory. A client keeps ``waiting`` there while it cannot reach its server."""
+HOLD_SOCKET = "hold"
+"""The server passes nothing on while the daemon has a connection to this socket."""
+HOLD_S_MAX = 120.0
 BUFFER_BYTES, RECORD_BYTES = 256 * 1024, 16 * 1024
 POLL_S, REDIAL_S, DIAL_S = 0.25, 1.0, 10.0
 SILENCE_S = 12
 """A link counts as lost when the other kernel has acknowledged nothing for so long."""
 LAST_REFUSALS_S = 120.0
 CONNECTIONS_MAX = 2_048
-_PR_SET_IO_FLUSHER, _CLONE_NEWNET = 57, 0x4000_0000
+_PR_SET_PDEATHSIG, _PR_SET_IO_FLUSHER, _CLONE_NEWNET = 1, 57, 0x4000_0000
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _LAST_FRAGMENT = 1 << 31
 _SYSTEM_ERROR = struct.pack(">5I", 1, 0, 0, 0, 5)
@@ -257,6 +261,27 @@ def _tune(link: socket.socket) -> None:
         link.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
+def _fork(listeners: list[socket.socket], work: Callable[[], None], at_parents_end: int) -> int:
+    """Do work in a child, which gets a signal when this process ends. Return the child's id."""
+    parent = os.getpid()
+    if child := os.fork():
+        return child
+    try:
+        _libc.prctl(_PR_SET_PDEATHSIG, *map(ctypes.c_ulong, (at_parents_end, 0, 0, 0)))
+        for each in listeners:
+            each.close()
+        os.close(0)  # It holds the lock by which the daemon sees that the parent lives.
+        if os.getppid() == parent:
+            work()
+    finally:
+        os._exit(0)
+
+
+def _reap(children: set[int]) -> None:
+    while children and (pid := os.waitpid(-1, os.WNOHANG)[0]):
+        children.discard(pid)
+
+
 class Client:
     """The end to which the kernel's NFS client of one container connects."""
 
@@ -350,12 +375,12 @@ class Client:
         return link
 
 
-def connect_to_server(directory: str) -> socket.socket:
+def connect_to_server(directory: str, name: str = SOCKET) -> socket.socket:
     """Connect without blocking to a server on this host, however long its directory's path is."""
     fd = os.open(directory, os.O_PATH)
     link = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
-        link.connect(f"/proc/self/fd/{fd}/{SOCKET}")
+        link.connect(f"/proc/self/fd/{fd}/{name}")
     except OSError:
         link.close()
         raise
@@ -364,39 +389,51 @@ def connect_to_server(directory: str) -> socket.socket:
     return link
 
 
+def _listen(name: str) -> socket.socket:
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(name)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(name)
+    listener.listen(CONNECTIONS_MAX)
+    return listener
+
+
 class Server:
     """The end that connects to nfsd. Each connection gets a process, and so can use a core."""
 
     def __init__(self, namespace: int) -> None:
         self._namespace = namespace
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(SOCKET)
-        self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind(SOCKET)
-        self._listener.listen(CONNECTIONS_MAX)
+        self._listener, self._holds = _listen(SOCKET), _listen(HOLD_SOCKET)
+        self._children: set[int] = set()
 
     def run(self) -> None:
         """Serve until the orders are gone."""
-        children = 0
+        listeners = [self._listener, self._holds]
         while read_orders():
-            while children and os.waitpid(-1, os.WNOHANG)[0]:
-                children -= 1
-            if select.select([self._listener], [], [], POLL_S)[0]:
-                with contextlib.suppress(OSError), self._listener.accept()[0] as local:
-                    if children < CONNECTIONS_MAX:
-                        self._fork(local)
-                        children += 1
-        for _ in range(children):
+            _reap(self._children)
+            for ready in select.select(listeners, [], [], POLL_S)[0]:
+                with contextlib.suppress(OSError), ready.accept()[0] as local:
+                    if ready is self._holds:
+                        self._hold(local)
+                    elif len(self._children) < CONNECTIONS_MAX:
+                        # A child goes on without its parent, also one that is killed in a hold.
+                        serve = functools.partial(self._serve, local)
+                        self._children.add(_fork(listeners, serve, signal.SIGCONT))
+        for _ in self._children:
             os.wait()
 
-    def _fork(self, local: socket.socket) -> None:
-        if not os.fork():
-            try:
-                self._listener.close()
-                os.close(0)  # It holds the lock by which the daemon sees that the parent lives.
-                self._serve(local)
-            finally:
-                os._exit(0)
+    def _hold(self, daemon: socket.socket) -> None:
+        """Stop all connections, say so, and let them go on when the daemon hangs up."""
+        try:
+            for pid in self._children:
+                os.kill(pid, signal.SIGSTOP)
+            for pid in self._children:
+                os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            daemon.sendall(b"\n")
+            select.select([daemon], [], [], HOLD_S_MAX + DIAL_S)
+        finally:
+            for pid in self._children:
+                os.kill(pid, signal.SIGCONT)
 
     def _serve(self, link: socket.socket) -> None:
         link.settimeout(DIAL_S)
