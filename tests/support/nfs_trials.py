@@ -3,6 +3,7 @@
 Run as a program, it prints ``passed NAME`` for each. A thread stands in for the hosts' port.
 """
 
+import asyncio
 import ctypes
 import datetime
 import errno
@@ -24,6 +25,7 @@ from hostd.runtime.network import rtnetlink
 from hostd.runtime.spec import ContainerSpec
 from hostd.runtime.volumes.live import owners, relay_program
 from hostd.runtime.volumes.live.attached import dismantle
+from hostd.runtime.volumes.live.holding import relay_held
 from hostd.runtime.volumes.live.nfs_client import NFSClient, ServerAddress
 from hostd.runtime.volumes.live.nfs_server import NFSServer
 from hostd.runtime.volumes.live.nfs_support import why_no_nfs
@@ -245,11 +247,31 @@ def a_lock_outlives_the_daemon(site):
 def a_lock_outlives_killed_relays(site):
     def kill():
         for pid in (*pids_of(site.server), *pids_of(site.far)):
-            os.kill(pid, signal.SIGKILL)
+            with suppress(ProcessLookupError):  # It has ended with its parent or its peer.
+                os.kill(pid, signal.SIGKILL)
         until(lambda: not pids_of(site.server) + pids_of(site.far))
         time.sleep(0.5)
 
     site.outage("relays", kill, lambda: (site.serve(), site.far.keep_relay()))
+
+
+@trial
+def each_of_a_mounts_connections_has_a_process(site):
+    site.b("P(TOP, 'large').write_bytes(bytes(16 << 20))")
+    until(lambda: len(pids_of(site.far)) == 1 + relay_program.CONNECTIONS)
+
+
+@trial
+def a_held_server_changes_nothing_until_the_hold_ends(site):
+    async def hold():
+        async with relay_held(site.server.directory):
+            site.b.begin("P(TOP, 'held').write_text('late')")
+            await asyncio.sleep(1)
+            assert not (FILES / "held").exists()
+
+    asyncio.run(hold())
+    site.b.result()
+    assert (FILES / "held").read_text() == "late"
 
 
 def break_the_holders_link(mode, site):
@@ -324,7 +346,9 @@ def nothing_is_left_when_the_server_has_gone_first(site):
     site.a.close()
     site.b.close()
     site.server.stop()
-    os.kill(*pids_of(site.far), signal.SIGTERM)  # The last step of a shutdown without a daemon.
+    for pid in pids_of(site.far):  # The last step of a shutdown without a daemon.
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
     until(lambda: not pids_of(site.far))
     assert str(site.far.path) not in Path("/proc/mounts").read_text()
     for client in (site.own, site.far):

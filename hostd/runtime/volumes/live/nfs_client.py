@@ -18,8 +18,8 @@ from hostd.runtime.volumes.live.nfs_end import NFSEnd
 
 OPTIONS: Final = (
     "vers=4.2,proto=tcp,sec=sys,addr={0},clientaddr={0},port={1},"
-    "hard,lookupcache=positive,actimeo=0"
-).format(*relay_program.NFS_ADDRESS)
+    "nconnect={2},hard,lookupcache=positive,actimeo=0"
+).format(*relay_program.NFS_ADDRESS, relay_program.CONNECTIONS)
 """With the default caches, a client would miss another's new file for up to a minute."""
 DIRTY_PERCENT: Final = 10
 """One mount gets so much of the host's write-back cache, so an absent server stalls no others."""

@@ -74,6 +74,8 @@ class NFSServer(NFSEnd):
             Path("/proc/thread-self/net/rpc", cache, "channel").write_bytes(f"{answer}\n".encode())
         # If the kernel found the socket of the site's rpcbind, it would unregister the site's NFS.
         os.chroot(self.directory / _CONTROL)
+        if (limit := Path("/max_connections")).exists():  # By default it drops all beyond 380.
+            limit.write_bytes(b"%d\n" % relay_program.CONNECTIONS_MAX)
         for name, value in (
             ("versions", "-3 +4"),
             ("portlist", f"tcp {port}"),

@@ -16,6 +16,7 @@ import contextlib
 import ctypes
 import functools
 import json
+import mmap
 import os
 import select
 import signal
@@ -40,7 +41,9 @@ POLL_S, REDIAL_S, DIAL_S = 0.25, 1.0, 10.0
 SILENCE_S = 12
 """A link counts as lost when the other kernel has acknowledged nothing for so long."""
 LAST_REFUSALS_S = 120.0
-CONNECTIONS_MAX = 2_048
+CONNECTIONS = 4
+"""Each mount has so many, because one core encrypts less than a fast link carries."""
+CONNECTIONS_MAX = 2_048 * CONNECTIONS
 _PR_SET_PDEATHSIG, _PR_SET_IO_FLUSHER, _CLONE_NEWNET = 1, 57, 0x4000_0000
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _LAST_FRAGMENT = 1 << 31
@@ -282,12 +285,22 @@ def _reap(children: set[int]) -> None:
         children.discard(pid)
 
 
+def _unmount() -> None:
+    for name in (b"shown", b"nfs"):
+        _libc.umount2(name, 2)  # MNT_DETACH
+
+
 class Client:
-    """The end to which the kernel's NFS client of one container connects."""
+    """The end to which the kernel's NFS client of one container connects, several times at once.
+
+    Each connection gets a process, and so can use a core.
+    """
 
     def __init__(self, namespace: int) -> None:
         self._namespace = namespace
-        self._is_terminated = False
+        self._is_terminated = mmap.mmap(-1, 1)
+        """The children share this byte."""
+        self._children: set[int] = set()
         with _inside(namespace):
             self._listener = socket.create_server(NFS_ADDRESS)
         self._listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -295,21 +308,27 @@ class Client:
 
     def run(self) -> None:
         """Serve until the orders are gone and the kernel has let go of the mount."""
-        threading.Thread(target=self._serve, daemon=True).start()
         while self._orders():
-            time.sleep(POLL_S)
+            self._accept()
         until_s = time.monotonic() + LAST_REFUSALS_S
         while self._is_mounted() and time.monotonic() < until_s:
-            time.sleep(POLL_S)
+            self._accept()
+
+    def _accept(self) -> None:
+        _reap(self._children)
+        if select.select([self._listener], [], [], POLL_S)[0]:
+            with self._listener.accept()[0] as kernel:
+                serve = functools.partial(self._serve, kernel)
+                self._children.add(_fork([self._listener], serve, signal.SIGKILL))
 
     def _terminate(self, *_: object) -> None:
         """Let go of the mount, because the machine shuts down and no daemon has done it."""
-        self._is_terminated = True
-        for name in (b"shown", b"nfs"):
-            _libc.umount2(name, 2)  # MNT_DETACH
+        self._is_terminated[0] = 1
+        # An unmount may send requests, for which this process must go on accepting.
+        self._children.add(_fork([self._listener], _unmount, signal.SIGKILL))
 
     def _orders(self) -> Orders:
-        return {} if self._is_terminated else read_orders()
+        return {} if self._is_terminated[0] else read_orders()
 
     def _refuses(self) -> bool:
         return bool(self._orders().get("refuses", True))
@@ -323,20 +342,14 @@ class Client:
             return len(servers.readlines()) > 1
         return False
 
-    def _serve(self) -> None:
-        try:
-            while True:
-                with self._listener.accept()[0] as kernel:
-                    if (server := self._reach()) is None:
-                        with _cut_when(lambda: not self._refuses(), kernel):
-                            refuse_requests(kernel)
-                    else:
-                        with server, _cut_when(self._refuses, kernel):
-                            carry(kernel, server, Requests)
-        except OSError as error:
-            print(f"the relay of a live volume has failed: {error}", file=sys.stderr)  # noqa: T201
-        finally:
-            os._exit(1)  # The daemon starts another relay.
+    def _serve(self, kernel: socket.socket) -> None:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # The parent's unmount needs its answers.
+        if (server := self._reach()) is None:
+            with _cut_when(lambda: not self._refuses(), kernel):
+                refuse_requests(kernel)
+        else:
+            with server, _cut_when(self._refuses, kernel):
+                carry(kernel, server, Requests)
 
     def _reach(self) -> socket.socket | None:
         """Dial until the server answers. If we hung up, the kernel would redial without a pause."""
