@@ -70,6 +70,7 @@ class _Direction:
         self._session = getattr(source, "_sslobj", None)
         self._receive: Callable[[memoryview], int] = source.recv_into
         self._send = session.write if (session := getattr(target, "_sslobj", None)) else target.send
+        self._encrypted = target if session else None
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
         self.unsent = self._buffer[:0]
 
@@ -83,10 +84,21 @@ class _Direction:
                 if not size:
                     raise EOFError
                 self.unsent = self._buffer[:size]
+            if self._encrypted is not None and len(self.unsent) > RECORD_BYTES:
+                self._send_corked(self._encrypted)
             while self.unsent:
                 self.unsent = self.unsent[self._send(self.unsent) :]
         except _WOULD_BLOCK:
             pass
+
+    def _send_corked(self, target: socket.socket) -> None:
+        """Let the kernel join the records, each of which would be a segment of its own."""
+        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        try:
+            while self.unsent:
+                self.unsent = self.unsent[self._send(self.unsent) :]
+        finally:
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
     def _decrypt(self, session: Any) -> int:
         """Read whole records only, so that OpenSSL keeps nothing of which poll would not tell."""
