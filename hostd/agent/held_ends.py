@@ -64,7 +64,7 @@ class HeldEnds:
             return end
         if row.kind != "job":
             return None if any(each.kind == "volume" for each in under_way) else end
-        if row.rank and row.stop == "stopped" and not states:
+        if row.stop == "stopped" and row.rank and not states:
             return end  # Rank 0 has decided the gang's end, and may be lost with the directory.
         if shared_id is not None:
             states += [each.state for each in await self.store.saves.all(shared_id)]

@@ -25,6 +25,7 @@ from hostd.control.objects.volume_users import offer_volume_users
 from hostd.control.results.jobs_directory import JobsDirectory
 from hostd.control.work.slurm_hosts import offer_slurm
 from hostd.ids import is_guest, new_id
+from hostd.jobs.checkpoints import has_checkpoint
 from hostd.migrations.online.deferred_commits import deferred_commits
 from hostd.model import EventInfo
 from hostd.model.disk import headroom_of
@@ -147,6 +148,7 @@ class Host:
             requests=self.live_requests,
             secure=content.secure,
             locate=content.copies.locate,
+            has_checkpoint=has_checkpoint,
             data_dir=state.data,
             run_dir=state.run,
         )

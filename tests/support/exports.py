@@ -123,7 +123,9 @@ def _fill(lab, ada, bob, *, has_shared):
     if has_shared:
         finish("shared", "--shared-dir", "sh", "-c", "seq 900 >result")
     if lab.is_present:
-        finish("gang", "--nodes", 2, "sh", "-c", "echo rank $NODE_RANK | tee result")
+        finish(
+            "gang", "--nodes", 2, "--no-shared-dir", "sh", "-c", "echo rank $NODE_RANK | tee result"
+        )
         run(ada, "volume", "create", "live", "--live", "--one-host")
         mounts = "--volume", "live:/live", "--input", f"{lab.jobs['train']}:/in"
         finish("tune", *mounts, "sh", "-c", "echo tuned | tee /in/model >/live/model")

@@ -62,6 +62,8 @@ class Rank:
         self._packets_at_start: int | None = None
         self._was_silent = False
         self._is_alone = False
+        self._reads_for_all = row.rank == 0 and paths.directory in paths.dropped
+        """Only rank 0 reads the metrics in a shared directory, so they speak for its peers too."""
         self._program = program
         self.files = RankFiles(jobs.store, row, paths.directory, say)
         self._left_behind = LeftBehind(jobs.ranks, row.gang, row.rank, self.files)
@@ -169,17 +171,21 @@ class Rank:
         return sum(each.count for each in reading.results.curves) if reading else 0
 
     async def _set_alone(self, *, is_alone: bool) -> None:
-        if is_alone != self._is_alone:
+        if is_alone == self._is_alone:
+            return
+        assert self._row.gang is not None, self._row
+        ranks = [self._row.container_id]
+        if self._reads_for_all and self._points():
+            ranks.append(self._row.gang.members[1].container_id)
+        counts = []
+        for each in ranks:
             command = ReportRankFinding(
-                at_us=now_us(),
-                container_id=self._row.container_id,
-                finding="alone",
-                is_withdrawn=not is_alone,
+                at_us=now_us(), container_id=each, finding="alone", is_withdrawn=not is_alone
             )
-            count = await self._jobs.store.propose(command, timeout_s=REPORT_S)
-            self._is_alone = is_alone
-            if is_alone and count == 2:  # A single rank may work while the others wait for it.
-                self._say(f"warning: {WARNING}")
+            counts.append(await self._jobs.store.propose(command, timeout_s=REPORT_S))
+        self._is_alone = is_alone
+        if is_alone and 2 in counts:  # A single rank may work while the others wait for it.
+            self._say(f"warning: {WARNING}")
 
 
 def _absolute(path: str) -> bytes:

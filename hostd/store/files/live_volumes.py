@@ -139,6 +139,8 @@ class SaveLiveVolume(Change, frozen=True, kw_only=True):
     is_draft: bool
     settled: tuple[str, ...]
     """The containers that had ended before the save began."""
+    has_checkpoint: bool = False
+    """A gang has written a new checkpoint, which makes its preemption cheaper."""
 
 
 class ReportLiveVolume(Change, frozen=True, kw_only=True):
@@ -244,6 +246,14 @@ def _save(db: sqlite3.Connection, _index: int, save: SaveLiveVolume) -> int:
         ((key, each) for each in save.settled),
     )
     db.execute("UPDATE live_volumes SET saved_at_us = ? WHERE volume_id = ?", (save.at_us, key))
+    if save.has_checkpoint:
+        db.execute(
+            "INSERT INTO attempt_files (container_id, checkpoint_at_us) SELECT container_id, ?2"
+            " FROM live_claims JOIN job_attempts USING (container_id)"
+            " WHERE volume_id = ?1 AND ended_at_us = 0"
+            " ON CONFLICT DO UPDATE SET checkpoint_at_us = ?2",
+            (key, save.at_us),
+        )
     return int(version)
 
 

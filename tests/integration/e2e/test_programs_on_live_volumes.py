@@ -40,7 +40,7 @@ def test_an_optuna_array_keeps_all_its_trials(ctl, place):
 
 def test_two_ranks_save_a_checkpoint_are_preempted_and_resume(ctl):
     torch = ("--host-dir", f"{ml_libraries().resolve()}:/ml:ro", "--env", "PYTHONPATH=/ml/lib")
-    gang = ("--nodes", "2", "--cpu", "1", "--class", "scavenger", "--shared-dir")
+    gang = ("--nodes", "2", "--cpu", "1", "--class", "scavenger")
     job = ctl(
         "submit", *gang, *torch, "python", "-m", "torch.distributed.run", "sharded_checkpoint.py"
     )

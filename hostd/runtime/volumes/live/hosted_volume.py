@@ -68,6 +68,7 @@ class HostedVolume:
         self._serving, self._saving, self._reporting = (asyncio.Lock() for _ in range(3))
         self._used_s = self._saved_s = time.monotonic()
         self._began_s = self._rest_s = 0.0
+        self._has_new_checkpoint = False
         self._smallest_bytes = math.inf
         """The volume's least size since it has been over a quota."""
         self._boot_mark = parts.run_dir / f"live-since-boot-{name}"
@@ -254,11 +255,13 @@ class HostedVolume:
             size_bytes=manifest.size_bytes,
             is_draft=bool(row.job_id) or (action == "save" and not settled),
             settled=settled,
+            has_checkpoint=self._has_new_checkpoint,
         )
         version: object = number
         if not is_needless or at_us - row.saved_at_us > QUOTA_EVERY_S * 1e6:
             version = await parts.store.propose_once(command, request_id)
         assert isinstance(version, int), version
+        self._has_new_checkpoint = False
         reader.check_complete()
         self.is_recovered = False
         excess = await self._check_quotas(row, manifest.size_bytes)
@@ -345,6 +348,8 @@ class HostedVolume:
         """Return what the users must know after these passes. Blocks."""
         directory, saver = self.directory, self._saver
         assert saver is not None, self.name
+        if row.follows_gang:
+            self._has_new_checkpoint |= any(map(self._parts.has_checkpoint, filter(None, updates)))
         databases = [row.status.wal_file.encode()] if row.status.wal_file else []
         has_other_owners = False
         for path, node in (entry for each in updates if each for entry in Tree(each).walk()):

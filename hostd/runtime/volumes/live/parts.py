@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hostd.fs import FileSystem, ImageStore
+from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.garbage import Secure
 from hostd.ids import now_us
 from hostd.peer import Cluster, trust
@@ -36,6 +37,8 @@ class LiveParts:
     pending: PendingSaves
     secure: Secure
     locate: Locate
+    has_checkpoint: Callable[[Node], bool]
+    """Tells whether a job could continue from some of the files that have changed."""
     data_dir: Path
     run_dir: Path
     claims: set[tuple[str, str]] = field(default_factory=set)
