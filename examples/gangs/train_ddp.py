@@ -1,7 +1,7 @@
 """PyTorch's DistributedDataParallel on several hosts. torchrun needs no flag.
 
     cd examples/gangs
-    hostctl submit --wait --nodes 3 --shared-dir --pip torch torchrun train_ddp.py
+    hostctl submit --wait --nodes 3 --pip torch torchrun train_ddp.py
     hostctl job get ID weights.json
 
 With ``--gpus 8`` each node runs eight processes; a real program then takes the backend ``nccl``.
