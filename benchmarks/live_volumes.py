@@ -189,10 +189,11 @@ def measure(link: socket.socket, pids: list[int]) -> tuple[float, float]:
 
 
 def relays(top: Path, rounds: int) -> dict[str, object]:
-    if shutil.which("stunnel") is None:
-        return {"skipped": "stunnel is not installed"}
     with ExitStack() as stack:
         routes = Routes(top, stack)
+        if shutil.which("stunnel") is None:
+            way = routes.relay()
+            return {"cpu_s_per_gb": round(median(measure(*way)[1] for _ in range(rounds)), 2)}
         ways = routes.direct(), routes.stunnel(), routes.relay()
         rows = [[figure for way in ways for figure in measure(*way)] for _ in range(rounds)]
     direct_s, _, peer_s, peer_cpu_s, own_s, own_cpu_s = map(median, zip(*rows, strict=True))

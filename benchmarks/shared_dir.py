@@ -1,9 +1,10 @@
-"""Large shards in a gang's ``--shared-dir``, beside the kernel's plain NFS.
+"""Large shards in a gang's shared directory, beside the kernel's plain NFS.
 
-    python -m benchmarks.shared_dir [--mib 256] [--rounds 5]
+    python -m benchmarks.shared_dir [--mib 256] [--rounds 5] [--mbit 0 1000]
 
-It runs in User-Mode Linux 6.1, so this machine's kernel needs no NFS. Two hosts are two network
-namespaces with a virtual cable, and both directories lie on the first one's disk. The shared one has
+It runs in qemu with Debian 13's kernel and two processors, so this machine's kernel needs no NFS.
+They are emulated unless ``HOSTD_TEST_VM_ACCEL=kvm`` is set. Two hosts are two network namespaces
+with a virtual cable, and both directories lie on the first one's disk. The shared one has
 hostd's server, relays, TLS and mount, as a rank on the second host gets them. The plain one is
 mounted over the same cable with the default options. In each round, the rank writes and syncs a
 shard in each directory in turn, and reads it back without its own cache.
@@ -12,10 +13,12 @@ shard in each directory in turn, and reads it back without its own cache.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import os
 import socket
 import subprocess
+import sys
 import tempfile
 import threading
 from collections.abc import Callable
@@ -31,7 +34,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.volumes.live import relay_program
 from hostd.runtime.volumes.live.nfs_client import NFSClient, ServerAddress
 from hostd.runtime.volumes.live.nfs_server import NFSServer
-from tests.support.nfs_trials import certificates
+from tests.support.nfs_trials import certificates, pids_of
 
 RUN, DISK = Path("/run/shared-dir"), Path("/mnt")
 SERVER, CLIENT, PORT = "10.9.0.1", "10.9.0.2", 7000
@@ -115,22 +118,62 @@ def read(shard: Path, mib: int) -> None:
         assert sum(map(len, iter(partial(file.read, len(BLOCK)), b""))) == mib * len(BLOCK)
 
 
-def measure_in_guest(mib: int, rounds: int) -> None:
-    """Print the seconds of each step in each directory."""
+def limit_cable(mbit: int) -> None:
+    """Limit both directions, or lift the limit for 0."""
+    limit = f"tbf rate {mbit}mbit burst 1m latency 100ms" if mbit else "pfifo"
+    command = f"tc qdisc replace dev eth0 root {limit}".split()
+    for name in ("first", "second"):
+        on_host(name, partial(subprocess.run, command, check=True))
+
+
+def relays_cpu_s() -> float:
+    """Return the processor time of the relays at both ends."""
+    pids = pids_of(NFSServer(RUN / "vo-shared.1")) + pids_of(NFSClient(RUN / "ct-rank"))
+    fields = (Path(f"/proc/{pid}/stat").read_text().split() for pid in pids)
+    return sum(int(each[13]) + int(each[14]) for each in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def measure_in_guest(mib: int, rounds: int, mbits: list[int]) -> None:
+    """Print the seconds of each step in each directory, and those of the relays' processors."""
     RUN.mkdir()
     pems = certificates(RUN, "ho-first", "ho-second")
     connect_hosts(serve("plain", {}, pems["ho-first"]))
     places = [("plain_nfs", mount_plain()), ("shared_dir", mount_shared(pems))]
-    times: dict[str, dict[str, list[float]]] = {"write": {}, "read": {}}
-    for _ in range(rounds):
+    times: dict[str, dict[str, list[float]]] = {}
+    for mbit in mbits * rounds:
+        limit_cable(mbit)
         places.reverse()
         for name, directory in places:
             for step in (write, read):
-                began = perf_counter()
+                seconds = times.setdefault(f"{step.__name__}_at_{mbit or 'unlimited'}_mbit", {})
+                cpu_s, began = relays_cpu_s(), perf_counter()
                 step(directory / "shard", mib)
-                times[step.__name__].setdefault(name, []).append(round(perf_counter() - began, 3))
+                seconds.setdefault(name, []).append(round(perf_counter() - began, 3))
+                if name == "shared_dir":
+                    seconds.setdefault("relays", []).append(round(relays_cpu_s() - cpu_s, 2))
             (directory / "shard").unlink()
     print(MARK + json.dumps(times))
+
+
+def run_in_guest(directory: Path) -> str:
+    """Run this program in a guest that sees the checkout and its Python, and return its output."""
+    from tests.daemon_process import ROOT
+    from tests.vm import guest
+
+    options, lines = [], ["modprobe -a nfsd nfsv4"]
+    for number, path in enumerate((sys.base_prefix, sys.prefix, ROOT)):
+        options += [
+            "-virtfs",
+            f"local,path={path},mount_tag=d{number},security_model=none,readonly=on",
+        ]
+        lines += [f"mkdir -p {path}", f"mount -t 9p -o trans=virtio,cache=loose d{number} {path}"]
+    command = [sys.executable, "-m", "benchmarks.shared_dir", "--in-guest", *sys.argv[1:]]
+    (directory / "share").mkdir()
+    (directory / "share/scenario.sh").write_text(
+        "\n".join([*lines, f"cd {ROOT}", " ".join(command)])
+    )
+    with contextlib.redirect_stdout(sys.stderr):
+        return guest.run(13, directory, *options)[1]
 
 
 def main() -> None:
@@ -138,21 +181,23 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--mib", type=int, default=256, help="the size of a shard")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--mbit", type=int, nargs="+", default=[0, 1_000], help="0 is no limit")
     parser.add_argument("--in-guest", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     if given.in_guest:
-        measure_in_guest(given.mib, given.rounds)
+        measure_in_guest(given.mib, given.rounds, given.mbit)
         return
-    # The guest needs neither, and its imports are slow.
-    from benchmarks.measure import ratio, report
-    from tests.support.user_mode_linux import run_python
+    from benchmarks.measure import ratio, report  # The guest's imports are slow.
 
     with tempfile.TemporaryDirectory() as directory:
-        sizes = f"--mib={given.mib}", f"--rounds={given.rounds}"
-        console = run_python(Path(directory), "-m", "benchmarks.shared_dir", "--in-guest", *sizes)
+        console = run_in_guest(Path(directory))
     assert MARK in console, console
     figures = {
-        step: {"vs_plain_nfs": ratio(median(s["shared_dir"]), median(s["plain_nfs"])), "seconds": s}
+        step: {
+            "vs_plain_nfs": ratio(median(s["shared_dir"]), median(s["plain_nfs"])),
+            "relays_cpu_s_per_gb": round(median(s["relays"]) * 1e9 / (given.mib * len(BLOCK)), 1),
+            "seconds": s,
+        }
         for step, s in json.loads(console.partition(MARK)[2].splitlines()[0]).items()
     }
     report("shared_dir", {"shard_mib": given.mib, **figures})
