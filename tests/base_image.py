@@ -69,6 +69,14 @@ def copy_base_image(data_dir: Path, *, is_whole: bool = False) -> tuple[str, Ima
     return base.recipe_key(), ImageId((kept / "id").read_text())
 
 
+def copy_small_image(cache: Path) -> None:
+    """Give another cache of the tests the small base image, such as that of a guest."""
+    with _kept() as whole:
+        (cache / whole.name).mkdir()
+        parts = whole / "id", _small_image(whole)
+        subprocess.run(["cp", "-a", *parts, cache / whole.name], check=True)
+
+
 def key_of_releases() -> str:
     """Return the layer key under which 0.2.0 and 0.3.0 look for their base image, without git."""
     packages = "ca-certificates python3 python3-pip python3-venv python-is-python3 gcc g++ make"

@@ -1,6 +1,7 @@
 """Real PyTorch with gloo on two hosts: its launchers as typed, and trainings that lose a host.
 
-The ranks have directories of their own, so the checkpoints fit together only by the gang's saves.
+The ranks share their directory if the kernel has NFS. Otherwise they have directories of their own,
+and the checkpoints fit together only by the gang's saves.
 """
 
 import json
@@ -75,7 +76,7 @@ def starts_of(lab, job):
     return list(map(int, (lab.shared / f"{job}-starts").read_text().split()))
 
 
-def wait_for_progress(lab, job, attempt):
+def wait_for_progress(lab, job, attempt, volume):
     """Return when an attempt runs, and three of its checkpoints have begun to be saved."""
 
     def starts():
@@ -84,23 +85,34 @@ def wait_for_progress(lab, job, attempt):
         return starts_of(lab, job)[attempt - 1 :]
 
     def saved_step():
-        listed = lab.ctl("job", "get", job, "--list")
+        listed = saved_in(lab, job, volume)
         return max(map(int, re.findall(r"checkpoint-(\d+)", listed)), default=0)
 
     start = wait_long("the attempt's start", starts)[0]
     wait_long("its saved checkpoints", lambda: starts() and saved_step() >= start + 12)
 
 
+def saved_in(lab, job, volume):
+    if volume:
+        return lab.try_ctl("volume", "ls", volume, "/").stdout
+    return lab.ctl("job", "get", job, "--list")
+
+
+@pytest.mark.parametrize("place", ["directory", "volume"])
 @pytest.mark.parametrize(
     "command",
     ["torchrun with_trainer.py", "accelerate launch with_trainer.py", "torchrun with_fsdp.py"],
     ids=["trainer-torchrun", "trainer-accelerate", "fsdp"],
 )
-def test_a_training_loses_each_host_and_ends_with_the_same_weights(lab, request, command):
+def test_a_training_loses_each_host_and_ends_with_the_same_weights(lab, request, command, place):
     name, wanted = request.node.callspec.id, undisturbed(lab, command.split()[-1])
-    job = submit(lab, name, command, "--resumable", "--grace=5s", "--retries=2")
+    options, volume = ("--resumable", "--grace=5s", "--retries=2"), ""
+    if place == "volume":
+        lab.ctl("volume", "create", volume := name)
+        options += (f"--volume={volume}:/runs", "--env=OUT=/runs")
+    job = submit(lab, name, command, *options)
     for attempt, number in enumerate(random.sample((1, 2), 2), 1):
-        wait_for_progress(lab, job, attempt)
+        wait_for_progress(lab, job, attempt, volume)
         time.sleep(pause_s := random.uniform(0, 6))
         print(f"host {number} is lost {pause_s:.2f} s after a save")
         with lab.switched_off(number, is_power_cut=number in lab.disks):

@@ -13,8 +13,12 @@ from pathlib import Path
 import psutil
 from blake3 import blake3
 
+from hostd.runtime.volumes.live.attached import dismantle
+from hostd.runtime.volumes.live.nfs_client import NFSClient
+from hostd.runtime.volumes.live.nfs_server import NFSServer
 from tests.cluster.lab import Lab, give_base_image, wait_for
 from tests.daemon_process import CACHE, ROOT
+from tests.support.nfs_trials import pids_of
 from tests.support.programs import require
 
 MIB = 2**20
@@ -152,6 +156,7 @@ class SmallLab(Lab):
         for each in daemon.children(recursive=True):
             with contextlib.suppress(psutil.Error):
                 each.kill()
+        _end_nfs(host)
         host.kill9()
         _remove_leftovers(host)
         shutil.rmtree(host.run_dir, ignore_errors=True)
@@ -178,6 +183,18 @@ class SmallLab(Lab):
         wait_for("the removal", lambda: self.api("DELETE", f"/hosts/{gone}"))
         self.join(host)
         wait_for("all hosts are members", lambda: all(map(self.is_whole, self.hosts)))
+
+
+def _end_nfs(host):
+    """End a killed host's NFS servers and mounts, which the kernel that all hosts share would keep."""
+    for path in host.run_dir.glob("live-servers/*"):
+        NFSServer(path).stop()
+    for client in map(NFSClient, host.run_dir.glob("live-mounts/*")):
+        if client.orders:
+            client.refuse()
+            wait_for("its killed relay", lambda client=client: not pids_of(client))
+            client.keep_relay()
+            dismantle(client)
 
 
 def _remove_leftovers(host):

@@ -5,14 +5,16 @@ device.
 """
 
 import platform
+import re
 import shlex
+import shutil
 import subprocess
 import sys
 from functools import partial
 
 import pytest
 
-from tests import debian
+from tests import base_image, debian
 from tests.daemon_process import ROOT
 from tests.kept import kept
 
@@ -46,7 +48,7 @@ def _unpack(linux, directory):
     (directory / "uml/lib").symlink_to("../usr/lib/uml")
 
 
-def run_script(directory, script, *, linux="6.1", files=None, timeout_s=TIMEOUT_S):
+def run_script(directory, script, *, linux="6.1", files=None, timeout_s=TIMEOUT_S, gib=2):
     """Boot a guest that runs a shell script, and return all that its console has shown.
 
     Args:
@@ -82,7 +84,7 @@ echo o >/proc/sysrq-trigger; sleep 60
     command = [
         "unshare", "--net", "--pid", "--fork", "--kill-child", "timeout", "-k1", timeout_s,
         "setsid", "-w", "env", f"--chdir={system}", "LD_LIBRARY_PATH=loader", "TMPDIR=/dev/shm",
-        "usr/bin/linux.uml", "mem=2G", f"uml_dir={directory}", f"ubd0={disk}", "root=/dev/root",
+        "usr/bin/linux.uml", f"mem={gib}G", f"uml_dir={directory}", f"ubd0={disk}", "root=/dev/root",
         "rootfstype=hostfs", "ro", f"init={directory}/init", "con=null", "con0=null,fd:1", "quiet",
     ]  # fmt: skip
     line = f"{shlex.join(map(str, command))} 2>&1 </dev/null | cat >console"
@@ -95,3 +97,25 @@ def run_python(directory, *arguments, linux="6.1"):
     """Run Python in the checkout, as ``run_script`` does."""
     script = f"cd {shlex.quote(str(ROOT))} && {shlex.join([sys.executable, '-u', *arguments])}"
     return run_script(directory, script, linux=linux)
+
+
+def run_tests(directory, *arguments, timeout_s=TIMEOUT_S):
+    """Run pytest in a guest, whose labs can use NFS, and fail unless all selected tests pass."""
+    files = directory / "files"
+    (files / "cache").mkdir(parents=True)
+    base_image.copy_small_image(files / "cache")
+    (files / "nft").write_text(NFT)
+    (files / "nft").chmod(0o755)
+    pytest_ = [sys.executable, "-um", "pytest", "-xv", "--tb=short", "-p", "no:cacheprovider"]
+    script = f"""
+export PATH=/mnt:$PATH HOME=/mnt/home TMPDIR=/mnt/tmp HOSTD_TEST_CACHE=/mnt/cache
+export HYPOTHESIS_STORAGE_DIRECTORY=/mnt/hypothesis
+mount --make-rshared /
+mount --bind /dev/null /usr/lib/*/libnftables.so.1
+ip link set lo up
+mkdir $HOME $TMPDIR
+cd {shlex.quote(str(ROOT))} && {shlex.join([*pytest_, *arguments])}
+"""
+    console = run_script(directory, script, files=files, timeout_s=timeout_s, gib=3)
+    shutil.rmtree(files)
+    assert re.search(r"= \d+ passed(, \d+ (deselected|warnings?))* in ", console), console[-20_000:]

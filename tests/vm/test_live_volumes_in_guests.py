@@ -149,7 +149,7 @@ def test_a_workspace_follows_a_gang_with_a_shared_directory(pair):
     mount = ("--volume", "runs:/runs")
     pair.ctl("workspace", "create", "reader", *IMAGE, "--host", "vm1", *mount)
     pair.ctl("workspace", "start", "reader")
-    options = ("--no-files", "--cpu", "0.1", "--nodes", "2", "--spread", "--shared-dir", *mount)
+    options = ("--no-files", "--cpu", "0.1", "--nodes", "2", "--spread", *mount)
     job = pair.ctl("submit", *IMAGE, *options, meet)
     follow = "cd /runs; touch 0.log 1.log; timeout 900 tail -qf 0.log 1.log | head -2"
     assert pair.ctl("exec", "reader", "--", "bash", "-c", follow).split() == ["met", "met"]

@@ -3,8 +3,10 @@
 import json
 import os
 import time
+from pathlib import Path
 
 STEPS, SAVE_EVERY = 240, 4
+OUT = Path(os.environ.get("OUT", "out"))
 
 
 def note_start(step):

@@ -1,11 +1,10 @@
 """FSDP with sharded checkpoints, of which rank 0 keeps the last two."""
 
 import shutil
-from pathlib import Path
 
 import torch
 import torch.distributed as dist
-from pace import SAVE_EVERY, STEPS, note_start, pause, write_weights
+from pace import OUT, SAVE_EVERY, STEPS, note_start, pause, write_weights
 from torch.distributed import checkpoint
 from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
 from torch.distributed.device_mesh import init_device_mesh
@@ -25,13 +24,13 @@ def state():
 
 def saved_steps():
     """Rank 0 writes .metadata when all ranks have written their shards."""
-    return sorted(int(each.parent.name[11:]) for each in Path().glob("out/checkpoint-*/.metadata"))
+    return sorted(int(each.parent.name[11:]) for each in OUT.glob("checkpoint-*/.metadata"))
 
 
 start = max(saved_steps(), default=0)
 note_start(start)
 if start:
-    checkpoint.load(loaded := state(), checkpoint_id=f"out/checkpoint-{start}")
+    checkpoint.load(loaded := state(), checkpoint_id=f"{OUT}/checkpoint-{start}")
     set_state_dict(
         model, optimizer, model_state_dict=loaded["model"], optim_state_dict=loaded["optimizer"]
     )
@@ -42,9 +41,9 @@ for step in range(start + 1, STEPS + 1):
     optimizer.step()
     optimizer.zero_grad()
     if step % SAVE_EVERY == 0:
-        checkpoint.save(state(), checkpoint_id=f"out/checkpoint-{step}")
+        checkpoint.save(state(), checkpoint_id=f"{OUT}/checkpoint-{step}")
         for old in saved_steps()[:-2] if rank == 0 else ():
-            shutil.rmtree(f"out/checkpoint-{old}")
+            shutil.rmtree(f"{OUT}/checkpoint-{old}")
 weights = [each.full_tensor() for each in model.parameters()]
 if rank == 0:
     write_weights(weights)

@@ -1,9 +1,7 @@
 """transformers' Trainer. Rank 0 writes the model, and each rank the state of its generators."""
 
-from pathlib import Path
-
 import torch
-from pace import SAVE_EVERY, STEPS, note_start, pause, write_weights
+from pace import OUT, SAVE_EVERY, STEPS, note_start, pause, write_weights
 from transformers import Trainer, TrainingArguments, set_seed
 
 
@@ -30,7 +28,7 @@ set_seed(1)
 model = Model()
 data = [{"x": x, "labels": x.sum()} for x in torch.randn(4 * STEPS, 8)]
 arguments = TrainingArguments(
-    "out",
+    str(OUT),
     max_steps=STEPS,
     per_device_train_batch_size=2,
     learning_rate=0.01,
@@ -41,10 +39,10 @@ arguments = TrainingArguments(
 )
 assert arguments.world_size == 2
 # The newest one may still be in the making: each rank writes its part without a barrier.
-steps = sorted(int(each.name[11:]) for each in Path().glob("out/checkpoint-*") if is_whole(each))
+steps = sorted(int(each.name[11:]) for each in OUT.glob("checkpoint-*") if is_whole(each))
 step = steps[-2] if len(steps) > 1 else 0
 note_start(step)
 trainer = Trainer(model, arguments, train_dataset=data)
-trainer.train(resume_from_checkpoint=f"out/checkpoint-{step}" if step else None)
+trainer.train(resume_from_checkpoint=f"{OUT}/checkpoint-{step}" if step else None)
 if trainer.is_world_process_zero():
     write_weights(model.state_dict().values())
