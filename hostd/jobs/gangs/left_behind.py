@@ -35,7 +35,7 @@ from hostd.runtime.oci import rootfs
 SENT_MAX: Final = 200
 """Of more directories, the other ranks hear only the latest."""
 REMEMBERED_MAX: Final = 10_000
-TELL_S: Final = 30.0
+TELL_S: Final = 10.0
 OWN_REMOVAL_S: Final = 30.0
 """A running rank has so long to remove its own copy too, as programs for local disks do."""
 _NOT_RESULTS: Final = re.compile(
@@ -100,7 +100,7 @@ class LeftBehind:
         self._settled &= {each for removals in self._heard.values() for each in removals}
         if self._last_files is not None:
             await self._judge_last(self._last_files)
-        return Answer(lines=self._files.take_unsaid())
+        return Answer(lines=self._files.take_unsaid(), findings=tuple(self._files.own))
 
     async def check(self, layers: Sequence[Layer], *, is_last: bool) -> None:
         """Tell the others of this rank's removals, and look at theirs. Raises Error or OSError."""
@@ -142,7 +142,9 @@ class LeftBehind:
         if self._told.get(member.container_id, ()) != removals:
             with contextlib.suppress(Error, OSError):  # The next check tries again.
                 request = Request("removed", sender=self._rank, removals=removals)
-                for line in (await self._requests.ask(member, request, TELL_S)).lines:
+                answer = await self._requests.ask(member, request, TELL_S)
+                self._files.of_peers.update(answer.findings)
+                for line in answer.lines:
                     self._files.say(line)
                 self._told[member.container_id] = removals
 

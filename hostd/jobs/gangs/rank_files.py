@@ -19,7 +19,7 @@ from hostd.store.work.rank_findings import Finding, ReportRankFinding
 
 log = get_logger(__name__)
 
-REPORT_S: Final = 30.0
+REPORT_S: Final = 5.0
 ADVICE: Final = (
     "write checkpoints into a live volume, or into the working directory, which the ranks share if"
     " their hosts have NFS"
@@ -47,8 +47,9 @@ class RankFiles:
         self._store = store
         self._row = row
         self._prefix = os.fsencode(directory).rstrip(b"/") + b"/"
-        self._reported: set[Finding] = set()
-        self._own: set[Finding] = set()
+        self.own: set[Finding] = set()
+        self.of_peers: set[Finding] = set()
+        """What other ranks have answered, which counts even if the state has not heard it."""
         self._say: Callable[[str], None] | None = say
         self._unsaid: list[str] = []
 
@@ -66,31 +67,29 @@ class RankFiles:
         return unsaid
 
     async def report(self, finding: Finding, remover: int, path: bytes) -> None:
-        """Record a finding in the state, and name its directory in the log. Raises Error."""
-        if finding not in self._own:
-            self._own.add(finding)
+        """Record a finding in the state, and name its directory in the log."""
+        if finding not in self.own:
+            self.own.add(finding)
             name = path_text(path.removeprefix(self._prefix))
             self.say(f"{_LINES[finding].format(remover, name, self._row.rank)}; {ADVICE}")
-        if finding not in self._reported:
             command = ReportRankFinding(
                 at_us=now_us(), container_id=self._row.container_id, finding=finding
             )
-            await self._store.propose(command, timeout_s=REPORT_S)
-            self._reported.add(finding)
+            try:
+                await self._store.propose(command, timeout_s=REPORT_S)
+            except Error as error:
+                log.warning("a rank's finding may not be recorded", why=error.text)
 
     async def judged(self, end: AttemptEnd) -> AttemptEnd:
         """Return the rank's end, which is a failure if any rank has half a checkpoint.
 
-        A finding about a rank that has ended comes before the end of the rank that has caused it.
-        So one of the two always sees it. No further attempt follows, which would resume from it.
+        A rank that has ended gives its findings to the rank that has caused them, before that ends.
+        So one of the two always sees them. No further attempt follows, as it would resume there.
         """
         if end.outcome in ("cancelled", "lost"):
             return end
-        try:
-            await self._store.barrier(timeout_s=REPORT_S)
-        except Error as error:
-            log.warning("a rank's end may miss a finding", id=end.container_id, why=error.text)
-        findings = self._own | await self._store.rank_findings.of_attempt(end.container_id)
+        recorded = await self._store.rank_findings.of_attempt(end.container_id)
+        findings = self.own | self.of_peers | recorded
         if "renamed_shards" in findings:
             reason = _HALF.format("renamed")
         elif "deleted_shards" in findings and end.outcome == "succeeded":

@@ -11,6 +11,7 @@ from hostd.errors import ConnectionError, NotFoundError
 from hostd.ids import HostId, ImageId
 from hostd.model.gangs import Member
 from hostd.peer import Cluster, Peers
+from hostd.store.work.rank_findings import Finding
 
 SERVICE: Final = "jobs.rank"
 ANSWER_S: Final = 30.0
@@ -51,6 +52,7 @@ class Answer(msgspec.Struct, frozen=True):
     """The rank's next save is due after so long."""
     lines: tuple[str, ...] = ()
     """A rank that has ended has no log, so the asking rank writes these lines into its own."""
+    findings: tuple[Finding, ...] = ()
 
 
 class RankRequests:
