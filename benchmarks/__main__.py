@@ -60,7 +60,7 @@ OPTIONS = {
     "placement_rate": ["--rounds 1"],
     "projects": ["--builds 1"],
     "remote_model": ["--rounds 1"],
-    "shared_dir": ["--mib 128 --rounds 3"],
+    "shared_dir": ["--mib 64 --rounds 3 --mbit 0 50"],
     "slow_disks": ["--minutes 3"],
     "slurm": ["--rounds 10"],
     "slurm_commands": ["--no-peer"],
