@@ -168,10 +168,11 @@ def run_in_guest(directory: Path) -> str:
         ]
         lines += [f"mkdir -p {path}", f"mount -t 9p -o trans=virtio,cache=loose d{number} {path}"]
     command = [sys.executable, "-m", "benchmarks.shared_dir", "--in-guest", *sys.argv[1:]]
+    # The relays would keep the script's pipe open, and the hard mounts would hold up a shutdown.
+    lines += [f"cd {ROOT}", f"{' '.join(command)} >>/share/output 2>&1"]
+    lines += ["echo $? >/share/status", "echo o >/proc/sysrq-trigger"]
     (directory / "share").mkdir()
-    (directory / "share/scenario.sh").write_text(
-        "\n".join([*lines, f"cd {ROOT}", " ".join(command)])
-    )
+    (directory / "share/scenario.sh").write_text("\n".join(lines))
     with contextlib.redirect_stdout(sys.stderr):
         return guest.run(13, directory, *options)[1]
 
