@@ -138,7 +138,7 @@ class Host:
         self.pending = PendingSaves(state.store, state.host_id, state.host_name, state.data)
         for commit in deferred_commits(state.data / "deferred-commits", self.volumes):
             self.pending.add(commit)
-        live_parts = LiveParts(
+        self.live_parts = LiveParts(
             pending=self.pending,
             store=state.store,
             cluster=state.cluster,
@@ -152,7 +152,7 @@ class Host:
             data_dir=state.data,
             run_dir=state.run,
         )
-        self.live_mounts = LiveMounts(live_parts)
+        self.live_mounts = LiveMounts(self.live_parts)
         buckets = BucketMounts(state.run)
         kept = [Path(path) for each in mounts.values() for path in each.buckets]
         await asyncio.to_thread(buckets.start, kept)
@@ -228,7 +228,7 @@ class Host:
         headroom_bytes = headroom_of(shutil.disk_usage(state.data).total, reserve_bytes)
         state.logs.keep_free_bytes = reserve_bytes + headroom_bytes
         self.pending.check_disk = self.disk_guard.look
-        self.live_keeper = LiveKeeper(live_parts, self.disk_guard.homes)
+        self.live_keeper = LiveKeeper(self.live_parts, self.disk_guard.homes)
         state.stack.push_async_callback(self.live_keeper.close)
         state.stack.push_async_callback(self.live_mounts.close)
         await self._make_reporter()

@@ -327,6 +327,7 @@ class Work:
             saving=saving,
             results=self.job_results,
             ranks=self._rank_requests,
+            live=host.live_parts,
             exits=exits,
             copy_ups=copy_ups,
             durable_exits=self._durable_exits,

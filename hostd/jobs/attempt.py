@@ -66,6 +66,7 @@ from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.exits import Exits
 from hostd.jobs.gangs.rank import Rank
 from hostd.jobs.gangs.requests import RankRequests
+from hostd.jobs.gangs.submitted import submitted_directory
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.launcher_options import steer_container
 from hostd.jobs.not_results import moved_caches, not_kept_of_home, not_results
@@ -96,6 +97,8 @@ from hostd.runtime.saving.source import record_layer
 from hostd.runtime.spec import ContainerExit, ContainerSpec
 from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
+from hostd.runtime.volumes.live.moving import start_over
+from hostd.runtime.volumes.live.parts import LiveParts
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.writers.commit_waits import CommitsMissingError
 from hostd.store import Store
@@ -131,6 +134,7 @@ class Jobs:
     saving: SavingParts
     results: HostResults
     ranks: RankRequests
+    live: LiveParts
     exits: Exits
     copy_ups: CopyUps
     durable_exits: DurableExits
@@ -554,11 +558,14 @@ class JobAttempt(Attempt, Workload):
             layers = await records.files_by_rank(row.job_id, row.position)
         elif (task := await records.task(row.job_id, row.position)) is not None and task.files:
             layers = {row.rank: task.files}
-        self._starts_over = await starts_over(self._jobs.saving, self._job, row, [*layers.values()])
+        self._starts_over = await starts_over(
+            self._jobs.saving, self._jobs.live.requests, self._job, row, [*layers.values()]
+        )
         if self._starts_over:
             layers = {}
             if not row.rank:
                 self.say(await starting_over_notice(self._jobs.store, self._job, row))
+                await self._reset_shared_directory()
         elif self._job.terms.nodes > 1 and row.number > 1 and not row.rank:
             for text in await newer_files_notices(self._jobs.store, self._job, row):
                 self.say(text)
@@ -568,6 +575,14 @@ class JobAttempt(Attempt, Workload):
         self._of_other_ranks = tuple(layers.values())
         await self._make_room()
         return list(dict.fromkeys(filter(None, (self._earlier, *self._of_other_ranks))))
+
+    async def _reset_shared_directory(self) -> None:
+        live, job = self._jobs.live, self._job
+        if (shared := await live.store.live_volumes.of_job(job.id)) is not None:
+            code = await submitted_directory(
+                live.fs, live.images, job.layers, job.program.directory
+            )
+            await start_over(live, shared, self.id, code, self.say)
 
     async def _make_room(self) -> None:
         caches, row = self._parts.allocations.caches, self._row

@@ -16,6 +16,7 @@ from hostd.jobs.saving import SavingParts, shared_scope
 from hostd.model import VolumeMount
 from hostd.model.conflicts import conflicts_text, files_text
 from hostd.runtime.saving.pending import PendingSaves
+from hostd.runtime.volumes.live.requests import LiveRequests
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
@@ -144,7 +145,11 @@ async def _shrunk_in_directory(parts: SavingParts, job: JobRow, lost: JobAttempt
 
 
 async def starts_over(
-    parts: SavingParts, job: JobRow, row: JobAttemptRow, layers: Sequence[ImageId]
+    parts: SavingParts,
+    live: LiveRequests,
+    job: JobRow,
+    row: JobAttemptRow,
+    layers: Sequence[ImageId],
 ) -> bool:
     """Return whether an attempt begins from the submitted files, and not from the task's layers.
 
@@ -152,17 +157,24 @@ async def starts_over(
     Whoever reruns a job wants it to go on from its files, and Slurm's jobs expect that too.
     """
     goes_on = job.terms.is_resumable or job.program.slurm is not None or row.follows_rerun
-    if row.number == 1 or goes_on or not layers:
+    if row.number == 1 or goes_on:
         return False
-    if await parts.store.live_volumes.of_job(job.id) is not None:
+    if (shared := await parts.store.live_volumes.of_job(job.id)) is None:
+        if not layers:
+            return False
+    elif not shared.follows_gang:
         return False  # Its shared directory stays as it is, and its other files belong to that.
-    return not await _has_saved_checkpoint(parts, job, layers)
+    elif await live.refresh(shared.id) and not live.is_away(shared):
+        return False  # A checkpoint may be among the files that cannot be saved.
+    return not await _has_saved_checkpoint(parts, job, layers, trusts_directory=shared is not None)
 
 
 async def starting_over_notice(store: Store, job: JobRow, row: JobAttemptRow) -> str:
     """Say why an attempt has none of the earlier files, and where those are."""
     left = await store.attempt_files.of(job.id, row.position)  # A guest does not know them.
-    number = max((each.number for each in left if each.layer), default=row.number - 1)
+    number = max(
+        (each.number for each in left if each.layer or each.shared), default=row.number - 1
+    )
     return (
         "this attempt starts from the submitted files, because the job is not --resumable and has"
         f" saved no checkpoint; hostctl job get {job.task_id(row.position)} --attempt {number}"
@@ -182,19 +194,29 @@ async def may_have_checkpoint(
     return is_unsearched or await _has_saved_checkpoint(parts, job, layers)
 
 
-async def _has_saved_checkpoint(parts: SavingParts, job: JobRow, layers: Sequence[ImageId]) -> bool:
+async def _has_saved_checkpoint(
+    parts: SavingParts, job: JobRow, layers: Sequence[ImageId], *, trusts_directory: bool = False
+) -> bool:
+    """``trusts_directory`` says that the newest save of the shared directory is all that counts."""
     for layer in layers:
         if await _has_checkpoint(parts, layer, since_us=0):
             return True
     for mount in (each for each in job.program.mounts if not each.read_only):
-        if isinstance(mount, VolumeMount) and await _is_in_volume(parts, job, mount.volume_id):
+        if isinstance(mount, VolumeMount) and await _is_in_volume(
+            parts,
+            job,
+            mount.volume_id,
+            trusts_save=trusts_directory and mount.path == job.program.directory,
+        ):
             return True
     return False
 
 
-async def _is_in_volume(parts: SavingParts, job: JobRow, volume_id: str) -> bool:
+async def _is_in_volume(
+    parts: SavingParts, job: JobRow, volume_id: str, *, trusts_save: bool
+) -> bool:
     live = await parts.store.live_volumes.get(volume_id)
-    if live is not None and not live.is_saved:
+    if live is not None and not (live.is_saved or trusts_save):
         return True
     newest = await parts.store.volumes.latest(volume_id)
     if newest is None or newest.at_us < job.submitted_at_us:

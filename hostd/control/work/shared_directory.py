@@ -7,9 +7,7 @@ takes it along to the host of each attempt's rank 0 (``runtime/volumes/live/movi
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from dataclasses import replace as changed
@@ -19,12 +17,10 @@ from msgspec.structs import replace
 from hostd.control.objects.live_places import LivePlaces
 from hostd.control.objects.objects import HOLDER_SILENT_US_MAX
 from hostd.errors import InvalidError, NoCapacityError
-from hostd.fs import FileSystem, ImageStore, Tree
-from hostd.fs.tree import merge_layer
-from hostd.fs.versions.patching import save_with_pieces, tree_with_pieces
-from hostd.fs.volumes import empty_volume
+from hostd.fs import FileSystem, ImageStore
 from hostd.ids import ImageId, is_guest
-from hostd.model import ImageConfig, VolumeMount
+from hostd.jobs.gangs.submitted import submitted_directory
+from hostd.model import VolumeMount
 from hostd.model.jobs import NewJob
 from hostd.model.live_volumes import NFS
 from hostd.peer.storage.copies import Copies
@@ -179,19 +175,9 @@ class SharedDirectories:
 
     async def code_of(self, layers: Sequence[ImageId], directory: str) -> ImageId:
         """Store and replicate what a job's layers have in its working directory."""
-        for layer in layers:
-            await self.fs.have_index(layer)
-        image = await asyncio.to_thread(self._first_version, layers, directory)
+        image = await submitted_directory(self.fs, self.images, layers, directory)
         await self.copies.secure(images=[image])
         return image
-
-    def _first_version(self, layers: Sequence[ImageId], directory: str) -> ImageId:
-        tree = empty_volume()
-        for layer in reversed(layers):
-            found = tree_with_pieces(self.images, layer).lookup(os.fsencode(directory))
-            if found is not None and found.is_dir:
-                tree = merge_layer(tree, Tree(found))
-        return save_with_pieces(self.images, tree, ImageConfig())
 
 
 def _is_own_directory(job: AddJob) -> bool:

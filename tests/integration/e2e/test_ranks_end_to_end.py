@@ -141,6 +141,19 @@ def test_new_code_reaches_the_shared_directory_and_the_replay(daemon, gang, tmp_
     assert "new code False" in daemon.hostctl("job", "replay", job.id, "--wait").stdout
 
 
+@pytest.mark.parametrize(("name", "rows"), [("rows.csv", "2\n"), ("model.pt", "1\n2\n")])
+def test_a_gang_without_a_checkpoint_starts_over_in_its_shared_directory(
+    daemon, gang, tmp_path_factory, name, rows
+):
+    code = f"attempt = os.environ['HOSTD_ATTEMPT']; rank or print(attempt, file=open({name!r}, 'a'), flush=True)"
+    job = gang(code + "; barrier(); raise SystemExit(attempt == '1')", "--retries=1")
+    assert job.ended()["state"] == "succeeded"
+    for options, wanted in (((), rows), (("--attempt=1",), "1\n")):
+        place = tmp_path_factory.mktemp("files")
+        daemon.hostctl("job", "get", job.id, "--to", str(place), *options)
+        assert (place / name).read_text() == wanted
+
+
 def test_each_save_of_a_shared_directory_has_the_files_of_one_moment(daemon, gang):
     job = gang("""
 for step in range(10**9 if rank == 0 else 0):

@@ -14,10 +14,10 @@ from typing import Final
 
 from hostd.clock import scaled
 from hostd.errors import ConflictError, ConnectionError
-from hostd.ids import ContainerId, now_us
+from hostd.ids import ContainerId, ImageId, now_us
 from hostd.runtime.homes.home_sizes import LIVE_VOLUMES
 from hostd.runtime.volumes.live.parts import LiveParts
-from hostd.runtime.volumes.live.requests import age_text
+from hostd.runtime.volumes.live.requests import Request, age_text
 from hostd.store.files.live_volumes import LiveRow, Place, PlaceVolume
 
 POLL_S: Final = 0.05
@@ -43,7 +43,12 @@ async def placed_for(
     hosts = [each.host_id for each in attempt.gang.members]
     place = Place(hosts[0], is_one_host=False, is_shared=len(set(hosts)) > 1)
     began_s = time.monotonic()
-    while (row.host_id, row.is_shared) != (place.host_id, place.is_shared):
+    first_id = attempt.gang.members[0].container_id
+    # Before its claim, rank 0 of a later attempt may still take the directory back to the code.
+    follows = attempt.rank > 0 and attempt.number > 1
+    while (row.host_id, row.is_shared) != (place.host_id, place.is_shared) or (
+        follows and all(each.container_id != first_id for each in row.claims)
+    ):
         waited_s = time.monotonic() - began_s
         is_unsettled = not row.is_saved if parts.requests.is_away(row) else bool(row.users)
         if attempt.rank == 0 and (not is_unsettled or waited_s > EARLIER_WORK_S):
@@ -59,6 +64,15 @@ async def placed_for(
             raise ConnectionError(f"{row.title} was deleted")
         row = present
     return row
+
+
+async def start_over(
+    parts: LiveParts, row: LiveRow, container_id: str, code: ImageId, notify: Callable[[str], None]
+) -> None:
+    """Bring a gang's directory to the host of this rank 0, and leave only the job's code in it."""
+    row = await placed_for(parts, row, container_id, notify)
+    _, newest = await parts.writer.newest(row.id)
+    await parts.requests.send(row, Request("apply", row.id, row.epoch, (newest, code)))
 
 
 async def _move(
