@@ -90,7 +90,7 @@ def test_a_reader_gets_only_the_results(users, jobs):
 
 @pytest.mark.parametrize(("user", "count"), [(0, "4\n"), (1, "0\n")])
 def test_only_the_owners_input_has_them(users, jobs, tmp_path, user, count):
-    script = "grep -rl MARK /in | wc -l >found"
+    script = "(grep -rl MARK /in || true) | wc -l >found"
     job = users[user].finish("--no-files", "--input", f"{jobs[0]}:/in", script)
     assert content(users[user], job.object_id, "found", tmp_path) == count
 
@@ -111,7 +111,9 @@ def test_only_the_owners_replay_has_them(users, tmp_path, options):
 
 def test_a_readers_replay_does_not_get_them_through_an_input(users, jobs, tmp_path):
     ada, bo = users
-    job = ada.finish("--no-files", "--input", f"{jobs[0]}:/in", "grep -rl MARK /in | wc -l >found")
+    job = ada.finish(
+        "--no-files", "--input", f"{jobs[0]}:/in", "(grep -rl MARK /in || true) | wc -l >found"
+    )
     ada.run("job", "share", job.object_id, "--with", "bo")
     assert content(bo, replayed(bo, job.object_id), "found", tmp_path) == "0\n"
 
