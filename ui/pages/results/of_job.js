@@ -87,11 +87,14 @@ export function ResultActions({ job, record }) {
   const thing = whose(job.owner, `job ${job.name}`);
   const disabled = lacks(job, "own");
   const keep = { path: `/jobs/${id}/keep`, disabled, body: () => ({ is_kept: !record?.is_kept }) };
+  const consequence =
+    "Its image and the volume versions that it has read may then expire." +
+    " If the lab limits the age of jobs, so may the job with its files.";
   if (job.schedule) return null;
   return html`<a class="button" href=${`/compare?jobs=${job.id}`}>Compare</a>
     ${record?.is_kept
       ? html`<${Action} text="Stop keeping" ...${keep} what=${`Stop keeping ${thing}?`}
-          consequence="Its image and the volume versions that it has read may then expire. If the lab limits the age of jobs, so may the job with its files."
+          consequence=${consequence}
           command=${`hostctl job keep --undo ${id}`} done=${`${job.name} is no longer kept`} />`
       : html`<${Action} text="Keep" ...${keep} done=${`${job.name} is kept`} />`}`;
 }
