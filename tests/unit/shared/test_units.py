@@ -49,6 +49,7 @@ DURATION_FLAGS = {
     "--timeout": SECOND,
     "backup set --every": SECOND,
     "calls link --expires": SECOND,
+    "calls purge --older-than": DAY,
     "cas gc --grace": SECOND,
     **{f"cloud {verb} --{flag}": SECOND for verb in ("add", "set") for flag in ("idle", "burst-after", "lifetime")},
     "deploy --wait": SECOND,
@@ -57,6 +58,7 @@ DURATION_FLAGS = {
     "host drain --deadline": SECOND,
     "host token --valid": SECOND,
     "image prune --unused": SECOND,
+    "job purge --older-than": DAY,
     "jupyter --hours": HOUR,
     "jupyter --idle": HOUR,
     "model serve --idle": SECOND,
@@ -72,6 +74,7 @@ DURATION_FLAGS = {
 }  # fmt: skip
 """Each flag with the unit that its bare numbers have had since it was released."""
 SIZE_FLAGS = {
+    "job purge --larger-than": BYTE,
     "cloud add --disk": GIB,
     "cloud set --disk": GIB,
     "jupyter --memory": MIB,
