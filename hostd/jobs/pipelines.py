@@ -23,6 +23,11 @@ _FUNCTIONS: Final = (
 )
 """141 is death by SIGPIPE. Python exits with 1 or 120 instead, so a reader that has left input
 unread reports 141 itself: the last status that is not 0 counts."""
+_AWAITS_READERS: Final = (
+    "exec {hostd_open}> >(cat); hostd_last=$!; trap 'exec {hostd_open}>&-; wait $hostd_last' EXIT; "
+)
+"""bash does not wait for the reader in ``tee >(gzip >log.gz)``, which the job's end would kill. All
+its children inherit this pipe, which ends with the last of them."""
 _EARLY_READER: Final = re.compile(r"\s*(?:head\b|grep(?:\s+-[\w-]+)*?\s+-(?:\w*[qm]|-quiet))")
 _TOKEN: Final = re.compile(
     r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\{[^}]*\}|[<>]&|&>|>\|"""
@@ -38,8 +43,10 @@ def with_pipefail(command: Sequence[str], *, has_bash: bool) -> tuple[str, ...]:
     at = line_position(command)
     if at is None or tuple(command[at - len(_STORED) : at]) != _STORED:
         return tuple(command)
-    shell = "bash" if has_bash else "sh"
-    return (*command[: at - len(_STORED)], shell, "-c", _strict(command[at]), *command[at + 1 :])
+    shell, line = "bash" if has_bash else "sh", _strict(command[at])
+    if has_bash and ">(" in line and not re.search(r"(?<![&<>|])&(?![&>])", command[at]):
+        line = _AWAITS_READERS + line
+    return (*command[: at - len(_STORED)], shell, "-c", line, *command[at + 1 :])
 
 
 def _strict(line: str) -> str:

@@ -30,7 +30,7 @@ from hostd.sdk.submission import job_update
 from hostd.sdk.submission.job_options import PRIORITY_MAX
 from hostd.sdk.waiting import finish
 from hostd.shared.names import is_colleagues, meanings, owner_note
-from hostd.shared.units import DAY, spell_limit
+from hostd.shared.units import DAY, MIB, spell_limit
 
 Changed = TypeVar("Changed", JobDetails, JobProvenance)
 
@@ -349,7 +349,7 @@ def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> in
 )
 @click.option(
     "--larger-than",
-    type=Size(1),
+    type=Size(MIB),
     help="Select the jobs that have at least this size, such as 10GiB.",
 )
 @click.option(
@@ -431,7 +431,7 @@ def _preview_purge(
         jobs=",".join(jobs) or None,
         owner=user,
         older_than_s=math.ceil((older_than or 0) * DAY),
-        larger_than_bytes=larger_than,
+        larger_than_bytes=None if larger_than is None else larger_than * MIB,
         states=",".join(states) or None,
         part=part,
     )

@@ -9,7 +9,9 @@ from hostd.sdk.submission.job_script import Script
 
 _TEXT_OR_COMMENT = r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|(?<!\S)#[^\n]*"""
 _BACKGROUND = r"(?<![&<>|])&(?![&>])"
-_NO_WORK = r"(?:done|fi|\}|echo|printf|date|disown|jobs|popd|\w+=\S*|exit(?: 0)?)(?:\s.*)?|"
+_NO_WORK = (
+    r"(?:done|fi|\}|echo|printf|date|ls|pwd|ps|disown|jobs|popd|\w+=\S*|exit(?: 0)?)(?:\s.*)?|"
+)
 _PAUSE = r"sleep \d(?:\.\d+)?"
 """A few seconds lie between the starts of two workers. A longer sleep may be meant as a limit."""
 

@@ -186,7 +186,7 @@ class Target:
         if there.st_mtime_ns > each.mtime_ns:
             return "the local file is newer"
         if self._is_edited(each, local, there):
-            return "the local file was changed after the job was submitted"
+            return "the local file was edited since its download or the submission"
         return ""
 
     def _is_edited(self, each: RemoteFile, local: str, there: os.stat_result) -> bool:
@@ -197,6 +197,8 @@ class Target:
             earlier = each._replace(type="file", size_bytes=size_bytes, mtime_ns=mtime_ns)
             if _is_same(earlier, local, there):
                 return False
+            if there.st_mtime_ns > mtime_ns:
+                return True
         return there.st_mtime_ns > self.edited_after_ns()
 
     def kept_bytes(self, each: RemoteFile) -> int:

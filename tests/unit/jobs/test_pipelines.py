@@ -74,6 +74,14 @@ def test_other_lines_give_what_a_plain_shell_gives(run, line, tmp_path):
     assert run(line) == (0, plain.stdout.decode().split())
 
 
+@pytest.mark.parametrize(("first", "status"), [("echo began", 0), (CRASHES, 3)])
+def test_a_line_ends_after_the_readers_that_it_has_substituted(tmp_path, first, status):
+    line = f"{first} | tee >(sleep 1; sort >copy) | wc -l"
+    words = with_pipefail(as_command([line])[0], has_bash=True)
+    ended = subprocess.call(words, cwd=tmp_path, stdout=subprocess.DEVNULL, timeout=60)
+    assert (ended, (tmp_path / "copy").read_text()) == (status, "began\n")
+
+
 def test_arguments_go_to_the_last_program(run):
     assert run("seq 1000000 | head", "-n", "2") == (0, ["1", "2"])
 

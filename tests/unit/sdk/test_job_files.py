@@ -68,10 +68,22 @@ def test_a_file_that_was_edited_while_the_job_ran_is_not_replaced(tmp_path, monk
         os.utime(to / name, ns=(0, THEN_NS - minutes_ago * 60 * 10**9))
     host = Host({"edited": b"1", "submitted": b"2", "log": b"3"})
     done = download(host, "fc-1", to)
-    assert done.skipped == {"edited": "the local file was changed after the job was submitted"}
+    assert done.skipped == {
+        "edited": "the local file was edited since its download or the submission"
+    }
     assert ((to / "edited").read_text(), done.written) == ("mine", ["log", "submitted"])
     host.files["log"] = b"3 and more"
     assert download(host, "fc-1", to).written == ["log"]
+
+
+def test_an_edited_download_is_not_replaced_by_a_later_jobs_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    download(Host({"result": b"A"}), "fc-1", to := tmp_path / "to")
+    (to / "result").write_text("A, with notes")
+    os.utime(to / "result", ns=(0, THEN_NS + 10**10))
+    monkeypatch.setitem(globals(), "THEN_NS", THEN_NS + 86_400 * 10**9)
+    assert list(download(Host({"result": b"B"}), "fc-2", to).skipped) == ["result"]
+    assert (to / "result").read_text() == "A, with notes"
 
 
 def test_nothing_is_written_outside_the_directory(tmp_path):

@@ -74,7 +74,7 @@ DURATION_FLAGS = {
 }  # fmt: skip
 """Each flag with the unit that its bare numbers have had since it was released."""
 SIZE_FLAGS = {
-    "job purge --larger-than": BYTE,
+    "job purge --larger-than": MIB,
     "cloud add --disk": GIB,
     "cloud set --disk": GIB,
     "jupyter --memory": MIB,
