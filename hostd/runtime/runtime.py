@@ -377,17 +377,21 @@ class Runtime:
         async with self._trying_lock_traps:
             if self._traps_locks is None:
                 problem = await self._try_lock_traps()
-                if problem != TRIAL_TOO_SLOW:
-                    self._traps_locks = problem is None
+                if problem == TRIAL_TOO_SLOW:  # A start that fails is better than a stale file.
+                    return True
+                self._traps_locks = problem is None
                 if problem is not None:
                     log.warning("locks on volumes exclude no other container", why=problem)
-            return bool(self._traps_locks)
+            return self._traps_locks
 
     async def _try_lock_traps(self) -> str | None:
         if os.uname().machine not in CALL_NUMBERS:
             return f"there are no traps for {os.uname().machine}"
         try:
             self.lock_trap.ensure()
+            await asyncio.wait_for(self.lock_trap.is_ready.wait(), TRIAL_TIMEOUT_S)
+        except TimeoutError:
+            return TRIAL_TOO_SLOW
         except OSError as error:
             return str(error)
         if self.lock_trap.has_had_listener.is_set():

@@ -43,6 +43,8 @@ class LockTrap:
         """OCI runtimes send listeners to this socket."""
         self.files: dict[str, set[bytes]] = {}
         """By volume, the paths that were locked under an earlier daemon."""
+        self.is_ready = asyncio.Event()
+        """The program tells of each listener from now on, also of one that ends at once."""
         self.has_had_listener = asyncio.Event()
         self._socket: socket.socket | None = None
         self._process: Process | None = None
@@ -74,6 +76,7 @@ class LockTrap:
     def begin(self) -> None:
         """Read from the program that ``find`` has found."""
         if self._socket is not None:
+            self.is_ready.set()
             asyncio.get_running_loop().add_reader(self._socket, self._read)
 
     def serve(self, on_call: Callable[[Call], None]) -> None:
@@ -95,8 +98,8 @@ class LockTrap:
             stdio = Stdio(stdin=daemons.fileno(), stdout=runtimes.fileno(), stderr=2)
             env = {"PATH": os.defpath, SWITCH_VARIABLE: os.environ.get(SWITCH_VARIABLE, "")}
             self._process = spawn(command, env=env, stdio=stdio)
-            self._connect()
-        self.begin()
+            connection = self._connect()
+        asyncio.get_running_loop().add_reader(connection, self._read)
         for key, fd in list(self._listeners.items()):
             self._send(["listener", key], [fd])
 
@@ -188,6 +191,8 @@ class LockTrap:
             case ["listener", str(key)] if fds:
                 self._listeners[key] = fds[0]
                 self.has_had_listener.set()
+            case ["ready", _]:
+                self.is_ready.set()
             case ["ended", str(key)] if key in self._listeners:
                 os.close(self._listeners.pop(key))
             case ["file", str(volume), str(path)]:
@@ -225,6 +230,7 @@ class LockTrap:
 
     def _end(self) -> Process | None:
         process, self._process = self._process, None
+        self.is_ready.clear()
         if process is not None:
             process.signal(signal.SIGKILL)
         if self._restart is not None:
