@@ -799,6 +799,9 @@ class JobAttempt(Attempt, Workload):
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
         end = replace(end, cpu_s=exited.cpu_s, system_s=exited.system_s)
+        if exited_at_us := self._parts.allocations.runtime.shim.exited_at_us.pop(self.id, 0):
+            self.allocation.ended_at_us = max(exited_at_us, self._row.started_at_us)
+            end = replace(end, ended_at_us=self.allocation.ended_at_us)
         peak_bytes = max(exited.peak_bytes, self.allocation.unified_peak_bytes)
         return replace(end, exit_status=status, peak_bytes=peak_bytes)
 

@@ -57,6 +57,8 @@ class Shim:
         """This daemon has started it."""
         self.found: dict[str, Held] = {}
         """Left by an earlier daemon, oldest first; who takes one out closes its descriptors."""
+        self.exited_at_us: dict[str, int] = {}
+        """By container, when each job has exited that did so while no daemon ran."""
 
     def find(self) -> None:
         """Connect to the shim of an earlier daemon, if one lives, and fill ``found``; blocking."""
@@ -70,7 +72,9 @@ class Shim:
             while self._process is None:
                 data, fds = shim_program.receive(connection)
                 name, pid = json.loads(data)
-                if name:
+                if name.startswith(shim_program.EXITED):
+                    self.exited_at_us[name.removeprefix(shim_program.EXITED)] = pid
+                elif name:
                     self.found[name] = Held(pid, fds)
                 else:
                     self._process = Process(pid)

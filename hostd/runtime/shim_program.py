@@ -16,8 +16,9 @@ never change their meaning.
     ["spawn", name, args, env, mount]   the same, in a mount namespace that hides this mount
     ["hold", name, pid]          keep these descriptors, and the zombie of this pid (0: none)
     ["drop", name]               undo it, also for all names that begin with "name/"
-    ["list"]                     answer [name, pid] with the descriptors for all that is held, and
-                                 then ["", own pid]
+    ["list"]                     answer [name, pid] with the descriptors for all that is held,
+                                 ["exited/" + id, microseconds] for each job that has exited while
+                                 no daemon was there, and then ["", own pid]
 
 When no daemon was there for SECONDS, the shim kills the processes whose pidfds it holds, and ends.
 But while it holds a job that had exited by then, it waits for the next daemon without a limit,
@@ -48,6 +49,7 @@ HELD_CONTAINERS = "container/"
 """With its id, the name of a job's container. Its first descriptor is a pidfd of its PID 1."""
 HELD_SECRETS = "secrets/"
 """With its id, the name of the secrets that are hidden in a container's output."""
+EXITED = "exited/"
 EXIT_WAIT_S = 2.0
 """How long processes get to end after a signal."""
 
@@ -67,6 +69,26 @@ class Holdings:
         self._spawning: set[str] = set()
         self._zombies: dict[int, set[str]] = {}
         """By pid, the spawns that it may belong to."""
+        self._exited_at_us: dict[str, int] = {}
+        """By the names of jobs, on the wall clock."""
+
+    def wait_for_daemon(self, listener: socket.socket, wait_s: float) -> bool:
+        """Return whether a daemon has come in time, and note when jobs exit meanwhile."""
+        known = self._exited_at_us = {n: t for n, t in self._exited_at_us.items() if n in self.held}
+        running = {fd: name for name, fd in self._inits().items() if name not in known}
+        poll, until_s = select.poll(), time.monotonic() + wait_s
+        for fd in (listener.fileno(), *running):
+            poll.register(fd, select.POLLIN)
+        while ready := dict(poll.poll(max(until_s - time.monotonic(), 0.0) * 1000)):
+            for fd in ready.keys() & running.keys():
+                known[running[fd]] = time.time_ns() // 1000
+                poll.unregister(fd)
+            if listener.fileno() in ready:
+                return True
+        return False
+
+    def _inits(self) -> dict[str, int]:
+        return {n: fds[0] for n, (_, fds) in self.held.items() if n.startswith(HELD_CONTAINERS)}
 
     def serve(self, daemon: socket.socket, signals: int) -> None:
         """Obey one daemon until it has gone."""
@@ -101,6 +123,9 @@ class Holdings:
             case ["list"]:
                 for name, (pid, held) in self.held.items():
                     socket.send_fds(daemon, [json.dumps([name, pid]).encode()], held)
+                for name, at_us in self._exited_at_us.items():
+                    exited = EXITED + name.removeprefix(HELD_CONTAINERS)
+                    daemon.send(json.dumps([exited, at_us]).encode())
                 daemon.send(json.dumps(["", os.getpid()]).encode())
             case _:
                 pass  # Of a later version.
@@ -119,7 +144,7 @@ class Holdings:
 
     def give_up(self) -> None:
         """Kill the processes whose pidfds are held, and drop all but the jobs that have exited."""
-        inits = {n: fds[0] for n, (_, fds) in self.held.items() if n.startswith(HELD_CONTAINERS)}
+        inits = self._inits()
         # The daemon stops the init of a job that it signals, which then cannot pass a status on.
         _signal_and_wait([fd for fd in inits.values() if _is_stopped(fd)], signal.SIGCONT)
         exited = [name for name, pidfd in inits.items() if _has_exited(pidfd)]
@@ -206,7 +231,7 @@ def main(wait_s: float) -> None:
     signal.signal(signal.SIGCHLD, lambda *_: None)
     listener, holdings = socket.socket(fileno=0), Holdings()
     while True:
-        if not select.select([listener], [], [], wait_s if holdings.held else 0)[0]:
+        if not holdings.wait_for_daemon(listener, wait_s if holdings.held else 0):
             holdings.give_up()
             if not holdings.held:
                 return

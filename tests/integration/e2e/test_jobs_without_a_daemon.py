@@ -125,6 +125,7 @@ def test_each_phase_of_a_job_outlasts_the_daemons_limits(daemon, ada, tmp_path, 
     edit_note(exiting["starting"], began_at_us=0)
     edit_note(exiting["succeeding"], deadline_s=time.monotonic())
     outlast_the_limits(daemon, [running, running_warm], in_real_time=in_real_time)
+    back_at_us = time.time_ns() // 1000
     daemon.start()
 
     outcomes = {name: each.outcomes() for name, each in exiting.items()}
@@ -136,6 +137,8 @@ def test_each_phase_of_a_job_outlasts_the_daemons_limits(daemon, ada, tmp_path, 
         "warm": [("succeeded", 0)],
         "cancelled": [("cancelled", 0)],
     }
+    for name in ("succeeding", "failing", "warm"):  # The daemon's absence is no run time.
+        assert exiting[name].shown()["attempts"][0]["ended_at_us"] < back_at_us
     assert {each.model(tmp_path) for each in exiting.values()} == {"of attempt 1"}
     assert all("last words" in log_of(each) for each in exiting.values())
     assert ada.read(volume, "model") == "of attempt 1"
