@@ -72,7 +72,7 @@ from hostd.jobs.launcher_options import steer_container
 from hostd.jobs.not_results import moved_caches, not_kept_of_home, not_results
 from hostd.jobs.overlay_faults import OverlayFaults
 from hostd.jobs.results.collector import Collector, HostResults
-from hostd.jobs.resuming import resumed_command
+from hostd.jobs.resuming import outliving_signal, resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, subject_of
 from hostd.jobs.signalling import Signalling
@@ -635,6 +635,8 @@ class JobAttempt(Attempt, Workload):
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         """The container that runs the command."""
         parts, spec = self._parts, self._plain_spec(root.path, attached)
+        if (warning := self._job.program.signal) is not None and self._job.program.slurm is None:
+            spec = dataclasses.replace(spec, args=outliving_signal(spec.args, warning))
         if "pipefail" in spec.args:
             spec = await finish_in_thread(partial(with_strict_line, spec))
         if attached.account is not None:  # The files that are prepared below must be its own.

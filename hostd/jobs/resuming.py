@@ -13,7 +13,7 @@ import shlex
 from collections.abc import Sequence
 
 from hostd.errors import InvalidError
-from hostd.model.jobs import JobProgram
+from hostd.model.jobs import JobProgram, JobSignal
 
 _SHELLS = ("sh", "bash", "dash", "ash", "ksh", "zsh")
 _ALL_ARGUMENTS = re.compile(r"\$\{?[@*]")
@@ -81,10 +81,29 @@ def line_position(command: Sequence[str]) -> int | None:
     return None
 
 
+def outliving_signal(command: Sequence[str], warning: JobSignal) -> tuple[str, ...]:
+    """Return a command whose shell leaves a signal to its program, if it has nothing else to do.
+
+    A shell with further commands must die of it, since its program may leave with half a result.
+    """
+    at, name = line_position(command), warning.name
+    if at is None or warning.is_for_script or name in ("SIGTERM", "SIGINT"):
+        return tuple(command)
+    if (last := _last_command(command[at])) is None or re.search(r"&|\|\|", last):
+        return tuple(command)
+    return (*command[:at], f"trap : {name.removeprefix('SIG')}; {command[at]}", *command[at + 1 :])
+
+
 def _ends_with_only_program(line: str) -> bool:
     """Return whether words at the end of a shell line reach the one program that it runs."""
+    last = _last_command(line)
+    if last is None or re.search(r"[|&()`#\\]|<<", last):
+        return False
+    return line_position(last.split()) is None
+
+
+def _last_command(line: str) -> str | None:
+    """Return a line's last command without its quotations, if all others only prepare for it."""
     plain = re.sub(r">&|&>", ">", _QUOTED.sub("_", line))
     *earlier, last = re.split(r"&&|;|\n", plain)
-    if re.search(r"[|&()`#\\]|<<", last) or line_position(last.split()) is not None:
-        return False
-    return bool(last.strip()) and all(_PREPARATION.fullmatch(each) for each in earlier)
+    return last if last.strip() and all(_PREPARATION.fullmatch(each) for each in earlier) else None

@@ -304,6 +304,30 @@ def test_a_warning_signal_spares_the_readers_of_a_pipe(daemon, piped, first_line
     assert ("trap : USR1" in ended["reason"]) == (outcome == "failed")
 
 
+FINISHES = """
+import signal, time
+warnings = []
+signal.signal(signal.SIGUSR1, lambda *_: warnings.append(1))
+print("ready", flush=True)
+while not warnings:
+    time.sleep(0.05)
+print("step 99/100\\nstep 100/100")
+"""
+
+
+@pytest.mark.parametrize(
+    ("rest", "outcome"), [("| tee log", "succeeded"), ("2>&1 | cat && touch evaluated", "failed")]
+)
+def test_the_shell_of_a_quoted_line_outlives_the_warning_of_its_only_program(
+    daemon, tmp_path, rest, outcome
+):
+    (tmp_path / "train.py").write_text(FINISHES)
+    job = Job(daemon, tmp_path, "--time=1h", "--signal=USR1@600", f"python3 train.py {rest}")
+    wait_for("the trainer", lambda: "ready" in job.log())
+    assert daemon.hostctl("job", "update", job.id, "--time=601s").returncode == 0
+    assert job.ended()["outcome"] == outcome
+
+
 def test_a_cancel_spares_the_readers_of_a_pipe_but_not_the_script(piped):
     job = piped("", "--grace=1h")
     assert job.cancel()["state"] == "cancelled"

@@ -250,6 +250,10 @@ def test_an_exit_after_the_warning_names_the_signal(name, status, outcome, state
         (["step 1 loss 0.9", "step 2 loss 0.8"], ["step 3 loss 0.7", "saved step 3"], "timed_out"),
         (["step 1/100"], [f"step {n}/100" for n in range(2, 9)], "timed_out"),
         (["step 97/100", "step 98/100"], ["saved", "step 99/100", "step 100/100"], "succeeded"),
+        ([f"step {n}/100" for n in range(0, 80, 10)], ["step 80/100", "step 90/100"], "succeeded"),
+        ([f"step {n}/1000" for n in range(900, 999)], ["step 999/1000"], "succeeded"),
+        (["epoch 1/9", "batch 1/2", "batch 2/2"], ["saved"], "timed_out"),
+        (["batch 1/2", "batch 2/2", "batch 1/2"], ["batch 2/2", "saved"], "timed_out"),
         (["step 1 loss 0.9"], [f"step {n} loss 0.5" for n in range(2, 7)], "succeeded"),
     ],
 )
