@@ -158,7 +158,7 @@ class JobScope(Scope):
         return [
             name
             for name in selected
-            if name in on_the_way or not (name in installed or _is_no_result(directory, name))
+            if name in on_the_way or not (name in installed or is_no_result(directory, name))
         ]
 
     def _is_environment(self, directory: bytes) -> bool:
@@ -205,7 +205,8 @@ def _share_of_limits(entry: _Entry) -> tuple[float, bytes]:
     return max(entry.size / TEMPORARY_BYTES_MAX, entry.files / TEMPORARY_FILES_MAX), entry.path
 
 
-def _is_no_result(directory: bytes, name: bytes) -> bool:
+def is_no_result(directory: bytes, name: bytes) -> bool:
+    """Return whether a name is that of installed software, a cache, or a program's leftover."""
     path = directory + b"/" + name
     if path in _SYSTEM or path.endswith(_CACHES_AND_LOGINS) or _CACHE_NAME.fullmatch(name):
         return True

@@ -8,6 +8,10 @@ has removed, and each of them looks at its own layers. What it finds there decid
 - Shards in a directory that was deleted are mostly an old checkpoint. But if the rank has no others
   at its end, whatever was copied or merged from that directory lacks them, so the job fails too.
 - Other files, such as logs and the states of random generators, bring only a warning.
+
+Programs use temporary directories as their host's own: each rank may stage a data set under the
+same name at its own pace, or be stopped while it does. So those are judged only at the rank's end,
+bring no warnings, and a deletion or an attempt without success counts only for clear shards.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ from typing import Final, NamedTuple
 from hostd.errors import Error
 from hostd.fs.mounts.removed_directories import RemovedDirectories
 from hostd.jobs.checkpoints import may_be_checkpoint
+from hostd.jobs.elsewhere import is_no_result, is_temporary
 from hostd.jobs.gangs.rank_files import RankFiles
 from hostd.jobs.gangs.requests import Answer, RankRequests, Removal, Request
 from hostd.model.gangs import Gang, Member
@@ -33,15 +38,16 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs
 
 SENT_MAX: Final = 200
-"""Of more directories, the other ranks hear only the latest."""
+"""Of more directories of one kind, the other ranks hear only the latest."""
 REMEMBERED_MAX: Final = 10_000
 TELL_S: Final = 10.0
 OWN_REMOVAL_S: Final = 30.0
 """A running rank has so long to remove its own copy too, as programs for local disks do."""
 _NOT_RESULTS: Final = re.compile(
-    rb"^/(tmp|var/(tmp|cache|lib|log)|usr|etc)/"
+    rb"^/(var/(cache|lib|log)|usr|etc)/"
     rb"|/(__pycache__|\.cache|\.triton|\.nv|(site|dist)-packages)/"
 )
+_OF_CHECKPOINT: Final = re.compile(rb"ckpt|checkpoint|shard|\.distcp$", re.IGNORECASE)
 _GENERATOR_STATE: Final = re.compile(rb"(\b|_)(rng|random_states?)(\b|_|\d)[^/]*$", re.IGNORECASE)
 
 
@@ -58,6 +64,8 @@ class _Content(NamedTuple):
 
     has_files: bool = False
     has_shards: bool = False
+    """In a temporary directory, the files count only if they could be shards elsewhere, and the
+    shards only if their paths say so."""
 
 
 class LeftBehind:
@@ -112,7 +120,8 @@ class LeftBehind:
             await self._judge_last(self._last_files)
             return
         for sender, removal, heard_s in self._foreign_removals():
-            if removal not in self._settled and time.monotonic() > heard_s + OWN_REMOVAL_S:
+            is_due = time.monotonic() > heard_s + OWN_REMOVAL_S and not is_temporary(removal.path)
+            if is_due and removal not in self._settled:
                 content = await asyncio.to_thread(_content_below, layers, removal.path)
                 await self._judge(sender, removal, content, has_other_shards=True)
                 self._settled.add(removal)
@@ -122,19 +131,25 @@ class LeftBehind:
         if (events := self._events) is None:
             return ()
         for on_host, handle in events.take():
-            if (path := _seen_at(layers, on_host)) and not _NOT_RESULTS.search(path + b"/"):
+            if (path := _seen_at(layers, on_host)) and _may_have_results(path):
                 handles = self._own.pop(path, [])
                 self._own[path] = [*handles, handle][-SENT_MAX:] if handle else handles
-        while len(self._own) > REMEMBERED_MAX:
-            del self._own[next(iter(self._own))]
+        # A compiler's many temporary directories must not displace a checkpoint's.
+        kinds: dict[tuple[bool, bool], list[bytes]] = {}
+        for path, handles in self._own.items():
+            is_scratch = is_temporary(path)
+            kinds.setdefault((is_scratch, is_scratch and bool(handles)), []).append(path)
+        for path in (each for paths in kinds.values() for each in paths[:-REMEMBERED_MAX]):
+            del self._own[path]
         removals = []
-        for path, handles in list(self._own.items())[-SENT_MAX:]:
+        for path in (each for paths in kinds.values() for each in paths[-SENT_MAX:]):
+            handles = self._own[path]
             # A directory that was renamed and then deleted counts as deleted.
             new_names = list(filter(None, (_seen_at(layers, events.path_of(e)) for e in handles)))
             new_names = [each for each in new_names if each != path]
             if not _exists(layers, path):
                 removals.append(Removal(path, is_renamed=bool(new_names)))
-            elif any(_content_below(layers, each).has_shards for each in new_names):
+            elif any(_has_state(layers, each) for each in new_names):
                 removals.append(Removal(path, is_renamed=True))  # The name is used once more.
         return tuple(removals)
 
@@ -159,14 +174,16 @@ class LeftBehind:
     async def _judge_last(self, directories: Mapping[bytes, _Content]) -> None:
         foreign = self._foreign_removals()
         contents = {removal.path: _Content() for _, removal, _ in foreign}
-        has_other_shards = False
+        with_shards = set[bool]()  # For the places of its other shards, whether they are temporary.
         for directory, content in directories.items():
             removed = [each for each in _with_parents(directory) if each in contents]
-            has_other_shards |= content.has_shards and not removed
+            if content.has_shards and not removed:
+                with_shards.add(is_temporary(directory + b"/"))
             for path in removed:
                 contents[path] = max(contents[path], content)
         for sender, removal, _ in foreign:
             content = contents[removal.path]
+            has_other_shards = bool(with_shards & {False, is_temporary(removal.path)})
             await self._judge(sender, removal, content, has_other_shards=has_other_shards)
 
     async def _judge(
@@ -176,8 +193,19 @@ class LeftBehind:
             await self._files.report("renamed_shards", sender, removal.path)
         elif content.has_shards and not has_other_shards:
             await self._files.report("deleted_shards", sender, removal.path)
+        elif is_temporary(removal.path):
+            if content.has_files and removal.is_renamed:
+                await self._files.report("renamed_temporary", sender, removal.path)
         elif content.has_files:
             await self._files.report("left_behind", sender, removal.path)
+
+
+def _may_have_results(directory: bytes) -> bool:
+    if _NOT_RESULTS.search(directory + b"/"):
+        return False
+    return not is_temporary(directory) or not any(
+        is_no_result(*each.rpartition(b"/")[::2]) for each in _with_parents(directory)
+    )
 
 
 def _with_parents(path: bytes) -> Iterator[bytes]:
@@ -219,7 +247,7 @@ def _directories(layers: Sequence[Layer], top: bytes) -> Iterator[tuple[bytes, _
         stack.callback(os.close, fd)
         for inner, children, names, parent in os.fwalk(b".", dir_fd=fd):
             path = top + inner.removeprefix(b".")
-            children[:] = (e for e in children if not _NOT_RESULTS.search(b"%s/%s/" % (path, e)))
+            children[:] = (e for e in children if _may_have_results(path + b"/" + e))
             content = _Content()
             for name in names:
                 with contextlib.suppress(FileNotFoundError):
@@ -233,8 +261,18 @@ def _directories(layers: Sequence[Layer], top: bytes) -> Iterator[tuple[bytes, _
 def _as_content(directory: bytes, name: bytes, status: os.stat_result) -> _Content:
     if not stat.S_ISREG(status.st_mode):
         return _Content()
-    is_state = may_be_checkpoint(directory + b"/" + name) and not _GENERATOR_STATE.search(name)
-    return _Content(has_files=True, has_shards=is_state and status.st_size > 0)
+    path = directory + b"/" + name
+    has_state = status.st_size > 0 and not _GENERATOR_STATE.search(name)
+    has_shards = has_state and may_be_checkpoint(path)
+    if not is_temporary(path):
+        return _Content(has_files=True, has_shards=has_shards)
+    has_shards = has_shards and bool(_OF_CHECKPOINT.search(path))
+    return _Content(has_shards or (has_state and may_be_checkpoint(b"/" + name)), has_shards)
+
+
+def _has_state(layers: Sequence[Layer], path: bytes) -> bool:
+    content = _content_below(layers, path)
+    return content.has_files if is_temporary(path) else content.has_shards
 
 
 def _content_below(layers: Sequence[Layer], path: bytes) -> _Content:

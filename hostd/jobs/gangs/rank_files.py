@@ -35,6 +35,8 @@ _LINES: Final[Mapping[Finding, str]] = {
     " which rank {} has shards that stay behind",
     "deleted_shards": "this job cannot succeed: rank {} has deleted the directory {}, in which rank"
     " {} has its only shards",
+    "renamed_temporary": "this job cannot succeed: rank {} has renamed the directory {}, in which"
+    " rank {} has shards that stay behind",
 }
 
 
@@ -90,9 +92,10 @@ class RankFiles:
             return end
         recorded = await self._store.rank_findings.of_attempt(end.container_id)
         findings = self.own | self.of_peers | recorded
-        if "renamed_shards" in findings:
+        has_succeeded = end.outcome == "succeeded"
+        if "renamed_shards" in findings or ("renamed_temporary" in findings and has_succeeded):
             reason = _HALF.format("renamed")
-        elif "deleted_shards" in findings and end.outcome == "succeeded":
+        elif "deleted_shards" in findings and has_succeeded:
             reason = _HALF.format("deleted")
         else:
             return end

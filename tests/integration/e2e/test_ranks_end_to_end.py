@@ -116,6 +116,37 @@ def test_half_a_checkpoint_outside_the_working_directory_fails_the_job(daemon, g
     assert "half a checkpoint" in ended["reason"]
 
 
+IN_TMP = {
+    "renamed": "write('ck.tmp', 'shard{}.pt'); rank or os.rename('ck.tmp', 'ck'); barrier()",
+    "with any name, among much scratch": RENAME
+    + "\nfor n in range(300): os.mkdir(f'cc{n}'); os.rmdir(f'cc{n}')",
+    "copied and deleted": "write('ck.tmp', 'shard{}.pt');"
+    "rank or (shutil.copytree('ck.tmp', 'ck'), shutil.rmtree('ck.tmp')); barrier()",
+}
+
+
+@pytest.mark.parametrize("code", IN_TMP.values(), ids=IN_TMP)
+def test_half_a_checkpoint_in_a_temporary_directory_fails_the_job(gang, code):
+    ended = gang(f"os.mkdir('/tmp/run'); os.chdir('/tmp/run'); {code}").ended()
+    assert ended["state"] == "failed"
+    assert "half a checkpoint" in ended["reason"]
+
+
+def test_scratch_in_a_temporary_directory_is_no_checkpoint(gang):
+    job = gang("""
+os.chdir("/tmp")
+if os.environ["HOSTD_ATTEMPT"] == "1":  # Rank 1 fails before it has staged its copy.
+    write("data.part", "shard{}.tar")
+    rank or os.rename("data.part", "data"); barrier(); raise SystemExit(rank)
+for name in ("torchelastic_a/0", "ompi.rank.0/1", "ray/session", "torchinductor_root/a", ".cache/a"):
+    write(name, "checkpoint{}.pt"); rank or os.rename(name, name + "-old"); barrier()
+write("build", "kernel{}.o"); rank or os.rename("build", "built"); barrier()
+write("scratch", "batch{}.pt"); rank or shutil.rmtree("scratch"); barrier()
+""", "--retries=1")  # fmt: skip
+    ended = job.ended()
+    assert (ended["state"], len(ended["attempts"]), ended["warnings"]) == ("succeeded", 4, [])
+
+
 @pytest.mark.long
 def test_a_running_gang_is_told_that_it_will_fail(gang):
     job = gang(RENAME + "; time.sleep(600)", *OWN)
