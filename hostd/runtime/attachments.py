@@ -492,7 +492,7 @@ class Attachments:
             await asyncio.sleep(LOOK_EVERY_S)
             now = time.monotonic()
             for volume in (each for held in self._held.values() for each in held.volumes):
-                if volume.due_at <= now and not volume.mount.read_only:
+                if volume.due_at <= now and not (volume.mount.read_only or volume.is_of_gang):
                     begin(volume.commit_draft, is_draft=True)
                 if volume.needs_attention:
                     begin(volume.attend)

@@ -79,6 +79,14 @@ class CommitVolume(Change, frozen=True, kw_only=True):
     record: CommitRecord | UnsetType = UNSET
 
 
+class CommitRanks(Change, frozen=True, kw_only=True):
+    """Append one version with the changes of several ranks of a gang, or reject them all."""
+
+    commit: CommitVolume
+    """Its writer and its record are those of the first rank."""
+    others: tuple[CommitRecord, ...]
+
+
 class SetQuota(Change, frozen=True, kw_only=True):
     """Limit a volume, or the volumes of a user; None: no limit."""
 
@@ -192,6 +200,21 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
     return append_version(db, command)
 
 
+def _commit_ranks(db: sqlite3.Connection, index: int, command: CommitRanks) -> int:
+    """The ranks of an attempt are fenced together, so the first one speaks for all."""
+    commit = command.commit
+    if _newest(db, commit.volume_id)[0] == commit.version:  # It is repeated, or overtaken.
+        return _commit(db, index, commit)
+    version = _commit(db, index, commit)
+    for record in command.others:
+        record_commit(db, commit.volume_id, record, version=version, at_us=commit.at_us)
+        db.execute(
+            "UPDATE job_volumes SET is_written = 1 WHERE container_id = ? AND volume_id = ?",
+            (record.author.container_id, commit.volume_id),
+        )
+    return version
+
+
 def append_version(db: sqlite3.Connection, command: CommitVolume) -> int:
     """Add a version that has been checked, and retire those that it replaces."""
     last = _newest(db, command.volume_id)
@@ -262,7 +285,13 @@ def keep_last_drafts(db: sqlite3.Connection, container_ids: Iterable[str]) -> No
 
 
 DOMAIN = Domain(
-    tables=TABLES, commands={CommitVolume: _commit, SetQuota: _set_quota, PruneVolume: _prune}
+    tables=TABLES,
+    commands={
+        CommitVolume: _commit,
+        CommitRanks: _commit_ranks,
+        SetQuota: _set_quota,
+        PruneVolume: _prune,
+    },
 )
 
 

@@ -1,6 +1,8 @@
 """After the loss of a host, a gang goes on from the files that all its ranks had at one moment."""
 
 import re
+import secrets
+import signal
 
 import pytest
 
@@ -23,6 +25,24 @@ while step=$((step + 1)); do
     : >$turns-$((step + NODE_RANK))-$((1 - NODE_RANK))
 done
 """
+# Each rank writes its shard when the test allows that step. Rank 0 then waits for rank 1's, and adds
+# the marker. It ends after the second checkpoint if it has been given a status.
+CHECKPOINTS = """
+cd /v; flag=/s/$HOSTD_JOB_ID
+if [ $HOSTD_ATTEMPT != 1 ]; then echo resumes $(ls */*); exit; fi
+for step in 1 2; do
+    until [ -e $flag-$step ]; do usleep 20000; done
+    mkdir -p $step; echo weights >$step/shard$NODE_RANK; sync $step/shard$NODE_RANK $step .
+    if [ $NODE_RANK = 0 ]; then
+        until [ -e $flag-$step-rank1 ]; do usleep 20000; done
+        echo whole >$step/marker
+    fi
+    : >$flag-$step-rank$NODE_RANK
+done
+[ -z "$STATUS" ] || exit $STATUS
+exec sleep 600
+"""
+FIRST = ["1/marker", "1/shard0", "1/shard1"]
 
 
 @pytest.fixture(scope="module")
@@ -34,8 +54,8 @@ def lab():
         yield made
 
 
-def submit(lab, script):
-    options = ("--no-files", "--image=box", "--cpu=0.1", "--nodes=2", "--spread", "--grace=5s")
+def submit(lab, script, *options):
+    options += ("--no-files", "--image=box", "--cpu=0.1", "--nodes=2", "--spread", "--grace=5s")
     return lab.ctl("submit", *options, f"--host-dir={lab.shared}:/s", "sh", "-c", script).strip()
 
 
@@ -74,4 +94,82 @@ def test_a_rank_that_has_ended_does_not_hold_up_the_saves_of_the_others(lab):
     script = "echo 7 >step$NODE_RANK; [ $NODE_RANK = 0 ] || exec sleep 600"
     job = submit(lab, script)
     wait_for("the files of both ranks", lambda: saved(lab, job) == [7, 7])
+    lab.ctl("-y", "job", "cancel", job)
+
+
+@pytest.fixture
+def volume(lab):
+    lab.ctl("volume", "create", name := f"runs-{secrets.token_hex(4)}")
+    return name
+
+
+def committed(lab, volume):
+    """Return the volume's files with their content."""
+    target = lab.work / f"volume-{secrets.token_hex(4)}"
+    target.mkdir()
+    lab.ctl("volume", "get", volume, "/", target)
+    files = sorted(each for each in target.rglob("*") if each.is_file())
+    return {str(each.relative_to(target)): each.read_text() for each in files}
+
+
+def ranks_of(lab, job):
+    return lab.api("GET", f"/jobs/{job}")["attempts"]
+
+
+def write_checkpoint(lab, job, step):
+    (lab.shared / f"{job}-{step}").touch()
+    wait_for("the marker", (lab.shared / f"{job}-{step}-rank0").exists)
+
+
+def begin_checkpoints(lab, volume, status):
+    """Return a job whose first checkpoint is committed."""
+    job = submit(lab, CHECKPOINTS, f"--volume={volume}:/v", f"--env=STATUS={status}")
+    write_checkpoint(lab, job, 1)
+    wait_for("its commit", lambda: list(committed(lab, volume)) == FIRST)
+    return job
+
+
+@pytest.mark.parametrize("status", ["", "0", "1"], ids=["runs on", "succeeds", "fails"])
+def test_a_volume_gets_no_part_of_a_checkpoint_without_a_lost_hosts_part(lab, volume, status):
+    job = begin_checkpoints(lab, volume, status)
+    lab.host(2).process.send_signal(signal.SIGSTOP)
+    write_checkpoint(lab, job, 2)
+    with lab.switched_off(2):
+        lab.ctl("-y", "host", "lost", lab.id(2))
+        wait_for("both ends", lambda: all(each["ended_at_us"] for each in ranks_of(lab, job)[:2]))
+        assert list(committed(lab, volume)) == FIRST
+    lab.ctl("attach", job)
+    assert re.findall("resumes (.*)", lab.ctl("logs", job)) == [" ".join(FIRST)] * 2
+
+    def kept():
+        return set(re.findall(r"\b2/\w+", lab.ctl("volume", "conflicts", volume)))
+
+    wait_for("the newer files", lambda: kept() == {"2/marker", "2/shard0", "2/shard1"})
+    assert list(committed(lab, volume)) == FIRST
+
+
+def test_the_last_checkpoint_is_committed_when_a_daemon_returns(lab, volume):
+    job = begin_checkpoints(lab, volume, "0")
+    lab.host(2).kill9()
+    write_checkpoint(lab, job, 2)
+    lab.host(2).start()
+    lab.ctl("attach", job)
+    assert len(ranks_of(lab, job)) == 2
+    assert list(committed(lab, volume)) == [*FIRST, "2/marker", "2/shard0", "2/shard1"]
+
+
+def test_each_version_of_a_volume_has_the_files_of_one_moment(lab, volume):
+    job, moments = submit(lab, f"cd /v; {TAKES_TURNS}", f"--volume={volume}:/v"), set()
+
+    def has_three_moments():
+        files = committed(lab, volume)
+        if files.keys() >= {"step0", "step1"}:
+            first, second = int(files["step0"]), int(files["step1"])
+            assert first - second in (0, 1)
+            assert {f"ckpt/{second}/shard0", f"ckpt/{second}/shard1"} <= files.keys()
+            assert len(files) <= 12  # The deletions are committed too.
+            moments.add(first)
+        return len(moments) == 3
+
+    wait_for("three commits", has_three_moments)
     lab.ctl("-y", "job", "cancel", job)

@@ -11,6 +11,8 @@ those were the ranks' files between the passes. Otherwise the ranks are paused f
 A rank thaws when it has both read its files and heard ``resume``, so its files cannot have changed
 between its reading and the moment. It replicates them afterwards. It also thaws when the pause
 has reached its limit, and the pass then counts only as its own save.
+
+``commits.py`` finds the moments of the ranks' volumes in the same way.
 """
 
 from __future__ import annotations
@@ -18,11 +20,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from hostd.clock import scaled
-from hostd.errors import ConflictError, Error
+from hostd.errors import ConflictError, DaemonStoppedError, Error, NotFoundError
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S, SAVE_SHARE
 from hostd.ids import ContainerId, ImageId, new_id, now_us
 from hostd.jobs.attempt_saves import AttemptSaves
@@ -30,6 +35,7 @@ from hostd.jobs.gangs.requests import Answer, RankRequests, Request
 from hostd.model.gangs import Gang, Member
 from hostd.runtime.container import Container
 from hostd.runtime.finishing import finish
+from hostd.runtime.saving.pending import NO_LEADER
 from hostd.store import Store
 from hostd.store.files.gang_files import SaveGang
 from hostd.store.work.job_records import JobAttemptRow
@@ -43,6 +49,9 @@ AGAIN_S: Final = scaled(5.0)
 OVERDUE_S: Final = scaled(300.0)
 """After failures for so long, the log is told, and half-rewritten files are saved as they are."""
 SAVE_S_MAX: Final = 6 * 3_600.0
+
+ABSENT: Final = (*NO_LEADER, NotFoundError, DaemonStoppedError)
+"""A rank fails so if its host is away or has not taken it up. It either returns or is lost."""
 
 Layers = tuple[tuple[ContainerId, ImageId | None], ...]
 
@@ -69,18 +78,26 @@ class _Pause:
             self.has_begun.set()
 
 
-class RankSaves:
-    """Does what the leading rank asks of one rank. Used on the event loop."""
+class RankPasses(ABC):
+    """Does what the leading rank asks of one rank to find a moment. Used on the event loop."""
 
-    def __init__(self, saves: AttemptSaves, container: Container) -> None:
-        self._saves = saves
-        self._container = container
+    def __init__(self, container: Container | None) -> None:
+        self.container = container
+        """None means that its processes have ended, so it needs no pause."""
         self._pause = _Pause("")
+
+    @abstractmethod
+    def _turn(self) -> contextlib.AbstractAsyncContextManager[object]:
+        """Keep other readings out."""
+
+    @abstractmethod
+    async def _save(self, request: Request, on_read: Callable[[], None] = lambda: None) -> Answer:
+        """Read the rank's files, and call ``on_read`` as soon as they may change again."""
 
     async def answer(self, request: Request) -> Answer:
         """Carry out one step. Raises Error if the rank's files cannot be saved."""
         if request.action == "save":
-            async with self._saves.turn():
+            async with self._turn():
                 return await self._save(request)
         if self._pause.id != request.pause_id:
             self._pause = _Pause(request.pause_id)
@@ -95,11 +112,14 @@ class RankSaves:
         return Answer()
 
     async def _save_paused(self, request: Request, pause: _Pause) -> Answer:
-        async with self._saves.turn():
+        async with self._turn():
+            if (container := self.container) is None:
+                pause.has_begun.set()
+                return await self._save(request)
             if pause.may_end.is_set():  # The other ranks have given up waiting for this one.
                 return Answer()
             # It is never cancelled, because a thaw could then overtake the freeze.
-            holding = asyncio.create_task(pause.hold(self._container, request.pause_s_max))  # noqa: TID251
+            holding = asyncio.create_task(pause.hold(container, request.pause_s_max))  # noqa: TID251
             try:
                 await pause.has_begun.wait()
                 answer = await self._save(request, pause.has_read.set)
@@ -110,6 +130,17 @@ class RankSaves:
                 await finish(holding)
         return answer if pause.has_lasted else Answer(rest_s=answer.rest_s)
 
+
+class RankSaves(RankPasses):
+    """Saves the root of one rank."""
+
+    def __init__(self, saves: AttemptSaves, container: Container) -> None:
+        super().__init__(container)
+        self._saves = saves
+
+    def _turn(self) -> contextlib.AbstractAsyncContextManager[object]:
+        return self._saves.turn()
+
     async def _save(self, request: Request, on_read: Callable[[], None] = lambda: None) -> Answer:
         saves = self._saves
         if problem := await saves.save(is_awaited=request.takes_any, on_read=on_read):
@@ -117,6 +148,114 @@ class RankSaves:
         saver = saves.layer.saver
         assert saver is not None, request
         return Answer(saver.latest, not saver.reader.changing, saves.rest_s)
+
+
+class Moments:
+    """The leading rank's side of the passes. Used on the event loop."""
+
+    def __init__(self, requests: RankRequests, gang: Gang, *, is_for_volumes: bool = False) -> None:
+        self._requests = requests
+        self._gang = gang
+        self._is_for_volumes = is_for_volumes
+        self._pause_s_max = PAUSE_S
+        self.paused_s = 0.0
+        """The last search has paused the ranks for so long."""
+
+    async def find(
+        self, members: Sequence[Member], known: Sequence[Answer], *, takes_any: bool
+    ) -> list[Answer]:
+        """Return the ranks' answers for one moment. Raises ConflictError if there is none.
+
+        Args:
+            known: the answers for the last moment. One pass suffices if it brings them again.
+        """
+        found = await self.find_quiet(members, known)
+        return found or await self._find_paused(members, takes_any)
+
+    async def find_quiet(
+        self, members: Sequence[Member], known: Sequence[Answer]
+    ) -> list[Answer] | None:
+        """Do what ``find`` does without a pause, or return None if the ranks keep writing."""
+        self.paused_s, before = 0, _files_of(known)
+        for number in range(1, PASSES_MAX + 1):
+            began_s = time.monotonic()
+            answers = await self.ask_all(members, Request("save"))
+            if (files := _files_of(answers)) is not None and files == before:
+                return answers
+            if number > 1 and time.monotonic() - began_s < SHORT_PASS_S:
+                break
+            before = files
+        return None
+
+    async def _find_paused(self, members: Sequence[Member], takes_any: bool) -> list[Answer]:
+        pause_id, limit_s, began_s = new_id("ps"), self._pause_s_max, time.monotonic()
+        request = Request("save_paused", "", pause_id, limit_s, takes_any)
+        saving = asyncio.create_task(self.ask_all(members, request))  # noqa: TID251 - awaited below
+        try:
+            try:
+                await self.ask_all(members, Request("wait_paused", "", pause_id, limit_s))
+            finally:
+                await self.ask_all(members, Request("resume", "", pause_id))
+            answers = await saving
+        finally:
+            saving.cancel()
+            await asyncio.gather(saving, return_exceptions=True)
+            self.paused_s = min(time.monotonic() - began_s, limit_s)
+            if self.paused_s == limit_s:
+                self._pause_s_max = min(2 * limit_s, PAUSE_S_MAX)
+        if _files_of(answers) is None:
+            raise ConflictError(
+                f"a rank was rewriting a file, or needed more than {limit_s:g}s to copy its files"
+            )
+        self._pause_s_max = PAUSE_S
+        return answers
+
+    async def ask(self, member: Member, request: Request) -> Answer:
+        """Return a rank's answer. A failure is a ConflictError with the field ``is_absent``."""
+        is_short = request.action in ("wait_paused", "resume")
+        request = replace(request, is_for_volumes=self._is_for_volumes)
+        try:
+            return await self._requests.ask(
+                member, request, self._pause_s_max if is_short else SAVE_S_MAX
+            )
+        except (Error, OSError) as error:
+            rank = self._gang.rank_of(member.container_id)
+            raise ConflictError(
+                f"rank {rank}: {str(error) or 'it did not answer in time'}",
+                is_absent=is_absence(error),
+            ) from error
+
+    async def ask_all(self, members: Sequence[Member], request: Request) -> list[Answer]:
+        """Return all answers, or raise the first failure when all ranks have finished."""
+        return await all_answers(self.ask(each, request) for each in members)
+
+
+async def all_answers(asked: Iterable[Awaitable[Answer]]) -> list[Answer]:
+    """Wait for all requests, and then raise the first failure if there is one."""
+    answers = []
+    for found in await asyncio.gather(*asked, return_exceptions=True):
+        if isinstance(found, BaseException):
+            raise found
+        answers.append(found)
+    return answers
+
+
+def is_absence(error: Error | OSError) -> bool:
+    """Return whether a step has failed only because a rank or the leader is not there."""
+    return isinstance(error, ABSENT) or (
+        isinstance(error, Error) and bool(error.fields.get("is_absent"))
+    )
+
+
+def _files_of(answers: Sequence[Answer]) -> list[object] | None:
+    """Return a value that is equal for two passes with the same files, or None if it is inexact."""
+    return [(e.layer, e.keys) for e in answers] if all(e.is_exact for e in answers) else None
+
+
+async def running_members(store: Store, gang: Gang) -> list[Member]:
+    """Return the ranks whose ends are not in the state, in their order."""
+    rows = await store.jobs.attempts_among([each.container_id for each in gang.members])
+    return [gang.members[rank] for rank in sorted(e.rank for e in rows if not e.ended_at_us)]
 
 
 class GangSaves:
@@ -129,16 +268,16 @@ class GangSaves:
         row: JobAttemptRow,
         gang: Gang,
         say: Callable[[str], None],
+        commit_volumes: Callable[[], Awaitable[None]],
     ) -> None:
         self._store = store
-        self._requests = requests
+        self._moments = Moments(requests, gang)
         self._row = row
         self._gang = gang
         self._say = say
+        self._commit_volumes = commit_volumes
         self._saved: Layers = ()
         self._rest_s = SAVE_EVERY_S
-        self._paused_s = 0.0
-        self._pause_s_max = PAUSE_S
 
     async def run(self) -> None:
         """Save from time to time, until this is cancelled."""
@@ -146,12 +285,12 @@ class GangSaves:
         while True:
             await asyncio.sleep(wait_s)
             failing_s = 0 if failing_since_s is None else time.monotonic() - failing_since_s
-            self._paused_s = 0
             try:
                 await self._save(takes_any=failing_s > OVERDUE_S)
             except (Error, OSError) as error:
                 failing_since_s = failing_since_s or time.monotonic()
-                wait_s = max(AGAIN_S, SAVE_SHARE * self._paused_s, min(failing_s, SAVE_EVERY_S))
+                paused_s = self._moments.paused_s
+                wait_s = max(AGAIN_S, SAVE_SHARE * paused_s, min(failing_s, SAVE_EVERY_S))
                 if failing_s > OVERDUE_S and not is_told:
                     is_told = True
                     self._say(
@@ -162,72 +301,15 @@ class GangSaves:
                 wait_s, failing_since_s, is_told = self._rest_s, None, False
 
     async def _save(self, *, takes_any: bool) -> None:
-        members = self._gang.members
-        rows = await self._store.jobs.attempts_among([each.container_id for each in members])
-        running = sorted(each.rank for each in rows if not each.ended_at_us)
-        if running[:1] != [self._row.rank]:
+        members = await running_members(self._store, self._gang)
+        if members[:1] != [self._gang.members[self._row.rank]]:
             return
-        layers = await self._find_moment([members[rank] for rank in running], takes_any)
+        known = [Answer(layer, is_exact=True) for _, layer in self._saved]
+        answers = await self._moments.find(members, known, takes_any=takes_any)
+        self._rest_s = max(each.rest_s for each in answers)
+        layers = tuple((m.container_id, a.layer) for m, a in zip(members, answers, strict=True))
         if layers != self._saved and any(layer for _, layer in layers):
+            await self._commit_volumes()  # A checkpoint among the layers may rely on their files.
             if not await self._store.propose(SaveGang(at_us=now_us(), layers=layers)):
                 raise ConflictError("the last files of a rank that has ended are missing")
             self._saved = layers
-
-    async def _find_moment(self, members: Sequence[Member], takes_any: bool) -> Layers:
-        before: Layers | None = self._saved
-        for number in range(1, PASSES_MAX + 1):
-            began_s = time.monotonic()
-            layers = self._layers(members, await self._ask_all(members, Request("save")))
-            if layers is not None and layers == before:
-                return layers
-            if number > 1 and time.monotonic() - began_s < SHORT_PASS_S:
-                break
-            before = layers
-        return await self._save_paused(members, takes_any)
-
-    async def _save_paused(self, members: Sequence[Member], takes_any: bool) -> Layers:
-        pause_id, limit_s, began_s = new_id("ps"), self._pause_s_max, time.monotonic()
-        request = Request("save_paused", "", pause_id, limit_s, takes_any)
-        saving = asyncio.create_task(self._ask_all(members, request))  # noqa: TID251 - awaited below
-        try:
-            try:
-                await self._ask_all(members, Request("wait_paused", "", pause_id, limit_s))
-            finally:
-                await self._ask_all(members, Request("resume", "", pause_id))
-            layers = self._layers(members, await saving)
-        finally:
-            saving.cancel()
-            await asyncio.gather(saving, return_exceptions=True)
-            self._paused_s = min(time.monotonic() - began_s, limit_s)
-            if self._paused_s == limit_s:
-                self._pause_s_max = min(2 * limit_s, PAUSE_S_MAX)
-        if layers is None:
-            raise ConflictError(
-                f"a rank was rewriting a file, or needed more than {limit_s:g}s to copy its files"
-            )
-        self._pause_s_max = PAUSE_S
-        return layers
-
-    def _layers(self, members: Sequence[Member], answers: Sequence[Answer]) -> Layers | None:
-        """Return the layers of a pass, unless one of them is not exact."""
-        self._rest_s = max(each.rest_s for each in answers)
-        if not all(each.is_exact for each in answers):
-            return None
-        return tuple((m.container_id, a.layer) for m, a in zip(members, answers, strict=True))
-
-    async def _ask_all(self, members: Sequence[Member], request: Request) -> list[Answer]:
-        """Return all answers, or raise the first failure when all ranks have finished."""
-        is_save = request.action in ("save", "save_paused")
-        timeout_s = SAVE_S_MAX if is_save else self._pause_s_max
-        asked = (self._requests.ask(each, request, timeout_s) for each in members)
-        answers = []
-        for member, found in zip(
-            members, await asyncio.gather(*asked, return_exceptions=True), strict=True
-        ):
-            if isinstance(found, (Error, OSError)):
-                rank = self._gang.rank_of(member.container_id)
-                raise ConflictError(f"rank {rank}: {str(found) or 'it did not answer in time'}")
-            if isinstance(found, BaseException):
-                raise found
-            answers.append(found)
-        return answers

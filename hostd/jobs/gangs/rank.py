@@ -13,6 +13,7 @@ from hostd.errors import ConflictError, Error
 from hostd.fs.tree import split
 from hostd.ids import now_us
 from hostd.jobs.attempt_saves import AttemptSaves
+from hostd.jobs.gangs.commits import GangCommits
 from hostd.jobs.gangs.exchange import STRAY_PACKETS_MAX, WARNING, Exchange, Traffic
 from hostd.jobs.gangs.left_behind import Layer, LeftBehind
 from hostd.jobs.gangs.moments import GangSaves, RankSaves
@@ -24,6 +25,7 @@ from hostd.model import VolumeMount
 from hostd.model.jobs import JobProgram
 from hostd.runtime.allocation import Allocation
 from hostd.runtime.finishing import finish_in_thread
+from hostd.runtime.volumes.rank_share import SharingVolume
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.rank_findings import ReportRankFinding
 
@@ -55,7 +57,10 @@ class Rank:
         self._allocation = allocation
         self._row = row
         self._say = say
-        self._gang_saves = GangSaves(jobs.store, jobs.ranks, row, row.gang, say)
+        self.commits = GangCommits(jobs.store, jobs.ranks, row, _written(jobs, row, program), say)
+        self._gang_saves = GangSaves(
+            jobs.store, jobs.ranks, row, row.gang, say, self.commits.commit_before_save
+        )
         self._saves: RankSaves | None = None
         self._exchange = Exchange()
         self._traffic: Traffic | None = None
@@ -129,15 +134,19 @@ class Rank:
         """Save and check from time to time, and check once more when the rank has ended."""
         if (container := self._allocation.container) is not None:
             self._saves = RankSaves(saves, container)
+        await self.commits.begin(container)
         async with asyncio.TaskGroup() as tasks:
             saving = tasks.create_task(self._gang_saves.run())
+            committing = tasks.create_task(self.commits.run())
             is_last = False
             while not is_last:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(has_ended.wait(), CHECK_EVERY_S)
                 if is_last := has_ended.is_set():
                     self._saves = None
+                    self.commits.note_end()
                     saving.cancel()
+                    committing.cancel()
                 try:
                     await self._left_behind.check(self._layers(), is_last=is_last)
                     await self._check_exchange(has_ended=is_last)
@@ -147,10 +156,10 @@ class Rank:
     async def _answer(self, request: Request) -> Answer:
         if request.action == "removed":
             return await self._left_behind.hear(request)
-        if self._saves is None:
+        if (part := self.commits if request.is_for_volumes else self._saves) is None:
             raise ConflictError("it is starting or ending")
         try:
-            return await self._saves.answer(request)
+            return await part.answer(request)
         except TimeoutError:
             raise ConflictError("it could not be paused in time") from None
 
@@ -186,6 +195,14 @@ class Rank:
         self._is_alone = is_alone
         if is_alone and 2 in counts:  # A single rank may work while the others wait for it.
             self._say(f"warning: {WARNING}")
+
+
+def _written(jobs: Jobs, row: JobAttemptRow, program: JobProgram) -> list[SharingVolume]:
+    """Return the versioned volumes in which a rank keeps results."""
+    attachments = jobs.parts.allocations.attachments
+    volumes = attachments.followed(row.container_id) if attachments is not None else []
+    inputs = program.input_volumes()
+    return [e for e in volumes if not e.mount.read_only and e.mount.path not in inputs]
 
 
 def _absolute(path: str) -> bytes:

@@ -29,10 +29,11 @@ from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.model.conflicts import path_text
-from hostd.runtime.volumes.committing_volume import CommittingVolume, VolumeParts
+from hostd.runtime.volumes.committing_volume import VolumeParts
 from hostd.runtime.volumes.follower import Follower
 from hostd.runtime.volumes.live_mount import change_inside
 from hostd.runtime.volumes.notices import VolumeUser
+from hostd.runtime.volumes.rank_share import SharingVolume
 from hostd.runtime.volumes.volume_overlay import VolumeOverlay
 from hostd.runtime.volumes.write_watch import WatchedLayer, WriteWatch
 
@@ -58,7 +59,7 @@ class HostView:
     writes: WriteWatch = field(default_factory=WriteWatch)
 
 
-class AttachedVolume(CommittingVolume):
+class AttachedVolume(SharingVolume):
     """One volume in one container; on the daemon's loop."""
 
     def __init__(

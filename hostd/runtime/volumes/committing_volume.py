@@ -3,11 +3,11 @@
     <run>/rootfs/<container>-v<n>-<serial>   overlay: a writable layer over the newest version
     bound to ``path`` in the container
 
-A commit reads the writable layer and merges what is new in it into the newest version.
-A file
+A commit reads the writable layer and merges what is new in it into the newest version. A file
 that another writer has changed first collides. Background commits keep it and try it again, and
 ``commit`` and the container's end *decide*: the copy stays a conflict, and the work fails.
-``attached_volume.py`` adds how the container gets to see what others have committed.
+``attached_volume.py`` adds how the container gets to see what others have committed, and
+``rank_share.py`` how the ranks of a gang commit together.
 
 What was committed of a writable layer is noted beside it. So the next daemon commits only what is
 new: it brings back no file that others have replaced since, and knows which ones were deleted.
@@ -36,7 +36,7 @@ from hostd.errors import (
 )
 from hostd.fs.ownership import Owner
 from hostd.fs.saving.layer_record import LayerRecord
-from hostd.fs.saving.merging import CACHE_NAMES, Collision, files_in, shrunk_files
+from hostd.fs.saving.merging import CACHE_NAMES, Collision, Merge, files_in, shrunk_files
 from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
@@ -47,7 +47,12 @@ from hostd.runtime.finishing import finish_in_thread
 from hostd.runtime.oci import rootfs as roots
 from hostd.runtime.saving.pending import NO_LEADER, PendingSaves, problem_of
 from hostd.runtime.saving.source import record_layer
-from hostd.runtime.saving.sources.volume_layer import VolumeLayer, VolumeOrigin, version_below
+from hostd.runtime.saving.sources.volume_layer import (
+    VolumeLayer,
+    VolumeOrigin,
+    origin_of,
+    version_below,
+)
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes.committed import Committed
 from hostd.runtime.volumes.live_mount import LiveMount
@@ -95,6 +100,10 @@ class CommittingVolume:
         self.mount = mount
         self.follows = follows
         """Others' changes are put into the mounted overlay."""
+        self.is_of_gang = False
+        """It makes no background commits of its own."""
+        self._turns_taken = 0
+        """So many commits, reloads and deliveries have begun."""
         self._user = user
         self._notices = VolumeNotices(user, mount.volume_id)
         self._uncommitted: list[Node] = []
@@ -165,6 +174,8 @@ class CommittingVolume:
                 self._owner = root.owner
                 committed = await asyncio.to_thread(Committed.read, root.upper)
                 image = await asyncio.to_thread(version_below, root)
+                if (origin := await asyncio.to_thread(origin_of, root)) is not None:
+                    self.is_of_gang |= origin.is_of_gang
                 self._overlays.append(await self._overlay(root, image, committed))
                 with suppress(Error, OSError):  # The daemon may have died before it was recorded.
                     await self._record(self._overlays[-1])
@@ -222,6 +233,7 @@ class CommittingVolume:
             images=(overlay.image,),
             account=self._owner,
             is_cache=self._is_cache,
+            is_of_gang=self.is_of_gang,
         )
 
     async def _record(self, overlay: VolumeOverlay) -> None:
@@ -270,6 +282,7 @@ class CommittingVolume:
     async def _alone[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Do work under the lock, and to its end even if the caller leaves: its threads go on."""
         await self._lock.acquire()
+        self._turns_taken += 1
         task = asyncio.ensure_future(work())  # noqa: TID251 - its caller gets the result
         task.add_done_callback(lambda _: self._lock.release())
         return await asyncio.shield(task)
@@ -297,16 +310,22 @@ class CommittingVolume:
         Args:
             is_due: commit although the pause after the last reading has not ended.
         """
+        if self.is_of_gang:
+            return ""
         try:
             await self._alone(partial(self._draft, is_due=is_due))
         except (Error, OSError) as error:  # the next one, or the last, tries again
-            log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
-            if self._overlays and not isinstance(error, QuotaExceededError):
-                self._parts.pending.note_failed(self._origin(self._overlays[0]).subject, error)
-            if not isinstance(error, NO_LEADER):
-                self._notices.failed(error, await self._uncommitted_paths())
+            await self.note_failure(error)
             return problem_of(error)
         return ""
+
+    async def note_failure(self, error: Error | OSError) -> None:
+        """Tell the container's owner why a background commit has failed."""
+        log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
+        if self._overlays and not isinstance(error, QuotaExceededError):
+            self._parts.pending.note_failed(self._origin(self._overlays[0]).subject, error)
+        if not isinstance(error, NO_LEADER):
+            self._notices.failed(error, await self._uncommitted_paths())
 
     async def _draft(self, *, is_due: bool) -> None:
         """Check the quota by the files' sizes alone, which is quick, and commit if that is due."""
@@ -346,13 +365,25 @@ class CommittingVolume:
         is_draft: bool,
         is_automatic: bool = False,
     ) -> int:
+        reading = await self._read_for_commit(
+            overlay,
+            is_background=is_draft and not is_automatic,
+            allows_partial=is_draft or is_automatic or self._is_closing,
+        )
+        version = seen = overlay.committed.seen
+        undecided: Sequence[Collision] = ()
+        if reading is not None and reading.own is not None:
+            self._uncommitted = [reading.own]
+            version, seen, undecided = await self._merge(
+                reading, seen, decides=not is_draft, is_draft=is_draft or is_automatic
+            )
+        await self._confirm(overlay, reading, seen, undecided, is_draft=is_draft or is_automatic)
+        return version
+
+    async def _read_for_commit(self, overlay: VolumeOverlay, **options: bool) -> Reading | None:
         started = time.monotonic()
         try:
-            reading = await self._read(
-                overlay,
-                is_background=is_draft and not is_automatic,
-                allows_partial=is_draft or is_automatic or self._is_closing,
-            )
+            reading = await self._read(overlay, **options)
         except Error, OSError:
             with suppress(Error):  # Without a leader, the notice gives the volume's id.
                 await self._look_up_volume()
@@ -360,17 +391,23 @@ class CommittingVolume:
         finally:
             self.due_at = time.monotonic() + COMMIT_EVERY_S
             self._reading_due_at = _after_pause(started) - COMMIT_EVERY_S / 2
-        version = seen = overlay.committed.seen
         has_changes = reading is not None and reading.own is not None
         # Each of these may lead to a notice, which needs the volume's name.
         if has_changes or overlay.reader.changing or not overlay.reader.is_complete:
             await self._look_up_volume()
-        undecided: Sequence[Collision] = ()
+        return reading
+
+    async def _confirm(
+        self,
+        overlay: VolumeOverlay,
+        reading: Reading | None,
+        seen: int,
+        undecided: Sequence[Collision],
+        *,
+        is_draft: bool,
+    ) -> None:
+        """Note that the changes of a reading are committed, if it has any."""
         if reading is not None and reading.own is not None:
-            self._uncommitted = [reading.own]
-            version, seen, undecided = await self._merge(
-                reading, seen, decides=not is_draft, is_draft=is_draft or is_automatic
-            )
             self._uncommitted = []
             self._on_committed(overlay, reading.own)
         elif overlay.committed.undecided:  # The container has taken those changes back.
@@ -382,8 +419,7 @@ class CommittingVolume:
             await asyncio.to_thread(overlay.confirm, reading, seen, undecided)
         overlay.reader.check_complete()
         self._parts.pending.note_saved(overlay.root.name)
-        self._notices.committed(overlay.reader.changing, is_draft=is_draft or is_automatic)
-        return version
+        self._notices.committed(overlay.reader.changing, is_draft=is_draft)
 
     async def _merge(
         self, reading: Reading, seen: int, *, decides: bool, is_draft: bool
@@ -400,6 +436,13 @@ class CommittingVolume:
         done = await writer.merge(
             volume_id, merge, record, is_draft=is_draft, decides=decides, kept=kept
         )
+        await self._note_merged(merge, decides=decides)
+        is_exact = done.base == seen and not merge.collisions
+        return done.version, done.version if is_exact else -1, () if decides else merge.collisions
+
+    async def _note_merged(self, merge: Merge, *, decides: bool) -> None:
+        """Tell what a merge that is committed has left out."""
+        writer, volume_id, author = self._parts.writer, self.mount.volume_id, self._user.author
         self._kept = frozenset() if decides else undecided_keys(merge)
         self._notices.spared(merge.spared)
         paths = [each.path for each in merge.collisions]
@@ -411,8 +454,6 @@ class CommittingVolume:
                 self._failures.append(self._notices.collided(paths, winners))
             else:
                 self._notices.undecided(lasting, winners)
-        is_exact = done.base == seen and not paths
-        return done.version, done.version if is_exact else -1, () if decides else merge.collisions
 
     async def _read(self, overlay: VolumeOverlay, **options: bool) -> Reading | None:
         """Call ``overlay.read``, also if this host has lost the version below the overlay.

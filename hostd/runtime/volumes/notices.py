@@ -73,7 +73,7 @@ class VolumeNotices:
         """Return what has become of the changes of work that was given up."""
         return (
             f"{self._changes(paths)} in volume {self._name} are not committed, because this work"
-            f" was given up while its host was away; {kept_text(self._name)}"
+            f" was given up while a host was away; {kept_text(self._name)}"
         )
 
     def committed(self, changing: Collection[bytes], *, is_draft: bool) -> None:

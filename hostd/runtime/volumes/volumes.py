@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
+import msgspec
 from msgspec.structs import replace
 
 from hostd.clock import Clock
@@ -41,7 +42,7 @@ from hostd.store.files.conflicts import CommitRecord, RecordConflicts, WrittenPa
 from hostd.store.files.fences import Restraint
 from hostd.store.files.live_volumes import LiveRow
 from hostd.store.objects import missing
-from hostd.store.volumes import Limit
+from hostd.store.volumes import CommitRanks, Limit
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
@@ -58,7 +59,7 @@ IN_TURN_BYTES_MAX = 1 << 20
 SUSPENDED_WAIT_S = 30.0
 """A suspended container waits so long for the leader's word. After that its commit fails."""
 SUSPENDED_POLL_S = 0.5
-GIVEN_UP = "this work was given up while its host was away"
+GIVEN_UP = "this work was given up while a host was away"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,17 @@ class Committed:
     image: ImageId
     base: int
     """The version it was put over."""
+
+
+class Staged(msgspec.Struct, frozen=True):
+    """A future version that the ranks of a gang build, each on what the one before has made."""
+
+    volume_id: str
+    base: int
+    """The version that it will follow."""
+    image: ImageId
+    record: CommitRecord | None = None
+    """The record of the rank that has made this image."""
 
 
 class VolumeWriter:
@@ -204,16 +216,7 @@ class VolumeWriter:
             NotFoundError: there is no such volume.
             ConflictError: with the field ``is_given_up``, if the work commits nothing any more.
         """
-
-        async def make(image: ImageId) -> tuple[ImageId, CommitRecord]:
-            changed, written = await self._changed(volume_id, merge, image)
-            made = replace(record, written=written)
-            if not decides and kept == undecided_keys(merge):
-                return changed, made
-            made = replace(made, drops_undecided=kept is None or bool(kept))
-            losses = merge.losses(is_decided=decides)
-            return changed, await self._with_losses(made, losses) if losses else made
-
+        make = partial(self._merged, volume_id, merge, record, decides=decides, kept=kept)
         container_id = record.author.container_id
         is_small = await asyncio.to_thread(_is_small, merge.own)
         until_s = time.monotonic() + SUSPENDED_WAIT_S
@@ -231,6 +234,73 @@ class VolumeWriter:
                     raise
                 await asyncio.sleep(SUSPENDED_POLL_S)  # This host's state may be behind.
                 await self._await_decision(container_id, until_s)
+
+    async def _merged(
+        self,
+        volume_id: str,
+        merge: Merge,
+        record: CommitRecord,
+        image: ImageId,
+        *,
+        decides: bool,
+        kept: frozenset[bytes] | None,
+    ) -> tuple[ImageId, CommitRecord]:
+        changed, written = await self._changed(volume_id, merge, image)
+        made = replace(record, written=written)
+        if not decides and kept == undecided_keys(merge):
+            return changed, made
+        made = replace(made, drops_undecided=kept is None or bool(kept))
+        losses = merge.losses(is_decided=decides)
+        return changed, await self._with_losses(made, losses) if losses else made
+
+    async def is_versioned(self, volume_id: str) -> bool:
+        """Return whether a volume is still there, and has not become a live one."""
+        return await self.exists(volume_id) and not await self._store.live_volumes.get(volume_id)
+
+    async def stage(
+        self, below: Staged, merge: Merge, record: CommitRecord, kept: frozenset[bytes] | None
+    ) -> Staged:
+        """Add a rank's changes to a future version, and replicate them. See ``merge``."""
+        volume_id, image = below.volume_id, below.image
+        changed, made = await self._merged(
+            volume_id, merge, record, image, decides=False, kept=kept
+        )
+        if self._secure is not None and changed != image:
+            writer = f"{record.author.container_id} {volume_id}"
+            await self._secure(changed, after=image if below.base else None, writer=writer)
+        return Staged(volume_id, below.base, changed, made)
+
+    async def commit_staged(
+        self, volume_id: str, build: Callable[[Staged], Awaitable[Sequence[Staged]]]
+    ) -> None:
+        """Commit the changes of several ranks as one draft, which decides no collision.
+
+        Args:
+            build: returns each rank's step. It is called again when another writer was faster.
+        """
+        async with self._turn(volume_id):
+            for _ in range(TRIES):
+                base, image = await self.newest(volume_id)
+                steps = await build(Staged(volume_id, base, image))
+                first, *others = records = [each.record for each in steps if each.record]
+                if (changed := steps[-1].image) == image:
+                    for record in records:
+                        if record.lost or record.drops_undecided:
+                            await self._record(volume_id, record)
+                    return
+                await self._have(changed)
+                first = replace(first, keeps_previous=any(e.keeps_previous for e in records))
+                commit = self._command(volume_id, base, changed, first, is_draft=True)
+                try:
+                    await self._store.propose(
+                        CommitRanks(at_us=commit.at_us, commit=commit, others=tuple(others))
+                    )
+                except ConflictError as error:
+                    if error.fields.get("is_fenced") or not await self.is_versioned(volume_id):
+                        raise
+                else:
+                    return
+        raise ConflictError(f"volume {volume_id} is changed by others all the time")
 
     async def drop_undecided(self, volume_id: str, author: VolumeAuthor) -> None:
         """Drop the kept copies of a container's undecided collisions, which have all passed."""
@@ -482,8 +552,15 @@ class VolumeWriter:
         *,
         is_draft: bool,
     ) -> Committed:
+        command = self._command(volume_id, base, image, record, is_draft=is_draft)
+        await self._store.propose_once(command, request_id)
+        return Committed(base + 1, image, base)
+
+    def _command(
+        self, volume_id: str, base: int, image: ImageId, record: CommitRecord, *, is_draft: bool
+    ) -> CommitVolume:
         manifest = self._images.manifest(image)
-        command = CommitVolume(
+        return CommitVolume(
             at_us=self._clock.wall_us(),
             volume_id=volume_id,
             version=base + 1,
@@ -494,8 +571,6 @@ class VolumeWriter:
             record=record,
             is_draft=is_draft,
         )
-        await self._store.propose_once(command, request_id)
-        return Committed(base + 1, image, base)
 
 
 def undecided_keys(merge: Merge) -> frozenset[bytes]:

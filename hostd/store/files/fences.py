@@ -96,10 +96,19 @@ def record_fences(db: sqlite3.Connection, fences: Sequence[Fence]) -> None:
 
 
 def fence_lost_attempts(db: sqlite3.Connection, container_ids: Sequence[str]) -> None:
-    """Fence lost attempts of jobs, sandboxes, shells and workspaces, which never count again."""
+    """Fence lost attempts of jobs, sandboxes, shells and workspaces, which never count again.
+
+    The other ranks of a gang are fenced too, because their files may rely on the lost ones.
+    """
     if not container_ids:
         return
-    record_fences(db, [Fence(each) for each in container_ids])
+    peers = db.execute(
+        "SELECT peer.container_id FROM job_attempts a JOIN job_attempts peer"
+        " USING (job_id, position, number)"
+        " WHERE a.container_id IN (SELECT value FROM json_each(?)) AND a.gang NOT NULL ORDER BY 1",
+        (msgspec.json.encode(container_ids).decode(),),
+    )
+    record_fences(db, [Fence(each) for each in (*container_ids, *(row[0] for row in peers))])
     # An NFS server admits only open claims. A claim on the volume's own host stays open, because
     # that host ends the container itself, and must save the directory afterwards.
     db.executemany(

@@ -56,7 +56,8 @@ def gang(monkeypatch):
     store.jobs.attempts_among.return_value = rows
 
     def save():
-        saves = moments.GangSaves(store, SimpleNamespace(ask=ask), rows[0], GANG, print)
+        requests = SimpleNamespace(ask=ask)
+        saves = moments.GangSaves(store, requests, rows[0], GANG, print, AsyncMock())
         return saves._save(takes_any=False)
 
     return SimpleNamespace(ranks=ranks, save=save, propose=store.propose)

@@ -41,6 +41,16 @@ class VolumeOrigin(LayerOrigin, frozen=True, kw_only=True):
     """The account to which the container's files appeared to belong."""
     is_cache: bool = False
     """See ``Merge``."""
+    is_of_gang: bool = False
+    """It is committed only together with the layers of the other ranks (``rank_share.py``)."""
+
+
+def origin_of(root: RootFS) -> VolumeOrigin | None:
+    """Return the record of a layer, or None if it has no readable one. This blocks."""
+    try:
+        return msgspec.msgpack.decode(LayerRecord(root.upper).read(), type=VolumeOrigin)
+    except OSError, msgspec.DecodeError:
+        return None
 
 
 def version_below(root: RootFS) -> ImageId:
@@ -49,11 +59,7 @@ def version_below(root: RootFS) -> ImageId:
     The root itself may name a plain copy of that version, which no other host has. The copy has
     the same files, so it serves for a layer without a readable record, such as a read-only one.
     """
-    try:
-        origin = msgspec.msgpack.decode(LayerRecord(root.upper).read(), type=VolumeOrigin)
-    except OSError, msgspec.DecodeError:
-        return root.images[0]
-    return origin.images[0]
+    return (origin_of(root) or root).images[0]
 
 
 class VolumeLayer(LayerSource):
@@ -77,7 +83,8 @@ class VolumeLayer(LayerSource):
         """Commit what the container's earlier commits lack."""
         try:
             if await self._writer.exists(self.subject.id):
-                await self._save(may_commit=True)
+                # After a reboot, the files of a rank fit those of its peers no more.
+                await self._save(may_commit=not (self.is_recovered and self._origin.is_of_gang))
         except PermissionDeniedError:  # A cloud instance has no right to an ended job's volumes.
             await self._save(may_commit=False)
 
