@@ -358,6 +358,8 @@ class JobAttempt(Attempt, Workload):
     async def _save_last(self, end: AttemptEnd, saves: AttemptSaves, layer: JobLayer) -> list[str]:
         """Commit the volumes and save the job's own files. Return what is not committed."""
         attachments = self._parts.allocations.attachments
+        if self._rank is not None:
+            await self._rank.commits.finish()
         async with asyncio.TaskGroup() as tasks:
             noting = tasks.create_task(self._note_exit(end, layer.root))
             uncommitted = await attachments.detach(self.id) if attachments is not None else []
