@@ -108,12 +108,44 @@ def test_half_a_checkpoint_fails_ranks_with_directories_of_their_own(gang, code)
     [("'/v'", RENAME), ("'/v'", AFTER_THE_END), ("os.environ['HOSTD_OUTPUT']", RENAME)],
     ids=["volume", "volume, after the other rank's end", "output"],
 )
-def test_half_a_checkpoint_outside_the_working_directory_fails_the_job(daemon, gang, place, code):
-    volume = f"runs-{secrets.token_hex(4)}"
-    assert daemon.hostctl("volume", "create", volume).returncode == 0
+def test_half_a_checkpoint_outside_the_working_directory_fails_the_job(gang, volume, place, code):
     ended = gang(f"os.chdir({place}); {code}", f"--volume={volume}:/v").ended()
     assert ended["state"] == "failed"
     assert "half a checkpoint" in ended["reason"]
+
+
+@pytest.fixture
+def volume(daemon):
+    name = f"runs-{secrets.token_hex(4)}"
+    assert daemon.hostctl("volume", "create", name).returncode == 0
+    return name
+
+
+def test_ranks_that_end_one_after_another_commit_all_their_files(daemon, volume, tmp_path):
+    script = "sleep $NODE_RANK; echo $NODE_RANK >/v/shard$NODE_RANK; echo equal >/v/config"
+    job = Job(daemon, tmp_path, "--nodes=3", "--no-files", f"--volume={volume}:/v", script)
+    assert (job.ended()["state"], job.shown()["warnings"]) == ("succeeded", [])
+    assert daemon.hostctl("volume", "get", volume, "/", str(tmp_path)).returncode == 0
+    files = {each.name: each.read_text() for each in tmp_path.iterdir()}
+    assert files == {"config": "equal\n", "shard0": "0\n", "shard1": "1\n", "shard2": "2\n"}
+
+
+def test_ranks_that_write_one_file_of_a_volume_collide(gang, volume):
+    code = "print(rank, file=open('/v/model', 'w'), flush=True); barrier()"
+    ended = gang(code, f"--volume={volume}:/v").ended()
+    assert ended["state"] == "failed"
+    assert "made a change there first" in ended["reason"]
+
+
+def test_a_gang_over_its_volumes_quota_fails_and_keeps_its_files(daemon, gang, volume):
+    assert daemon.hostctl("volume", "quota", volume, "1MiB").returncode == 0
+    code = "open(f'/v/shard{rank}', 'wb').write(os.urandom(2 << 20)); barrier()"
+    ended = gang(code, f"--volume={volume}:/v").ended()
+    assert ended["state"] == "failed"
+    assert "quota" in ended["reason"]
+    kept = daemon.hostctl("volume", "conflicts", volume).stdout
+    assert "shard0" in kept
+    assert "shard1" in kept
 
 
 IN_TMP = {
