@@ -35,7 +35,7 @@ for step in 1 2; do
     mkdir -p $step; echo weights >$step/shard$NODE_RANK; sync $step/shard$NODE_RANK $step .
     if [ $NODE_RANK = 0 ]; then
         until [ -e $flag-$step-rank1 ]; do usleep 20000; done
-        echo whole >$step/marker
+        echo whole >$step/marker; sync $step/marker $step
     fi
     : >$flag-$step-rank$NODE_RANK
 done
@@ -129,15 +129,22 @@ def begin_checkpoints(lab, volume, status):
     return job
 
 
-@pytest.mark.parametrize("status", ["", "0", "1"], ids=["runs on", "succeeds", "fails"])
-def test_a_volume_gets_no_part_of_a_checkpoint_without_a_lost_hosts_part(lab, volume, status):
+@pytest.mark.parametrize(
+    ("status", "stays_away"),
+    [("", True), ("0", True), ("1", False)],
+    ids=["the other runs on", "the other succeeds", "the other fails, and the host reboots"],
+)
+def test_a_volume_gets_no_part_of_a_checkpoint_without_a_lost_hosts_part(
+    lab, volume, status, stays_away
+):
     job = begin_checkpoints(lab, volume, status)
     lab.host(2).process.send_signal(signal.SIGSTOP)
     write_checkpoint(lab, job, 2)
     with lab.switched_off(2):
-        lab.ctl("-y", "host", "lost", lab.id(2))
-        wait_for("both ends", lambda: all(each["ended_at_us"] for each in ranks_of(lab, job)[:2]))
-        assert list(committed(lab, volume)) == FIRST
+        if stays_away:
+            lab.ctl("-y", "host", "lost", lab.id(2))
+            wait_for("both ends", lambda: all(e["ended_at_us"] for e in ranks_of(lab, job)[:2]))
+            assert list(committed(lab, volume)) == FIRST
     lab.ctl("attach", job)
     assert re.findall("resumes (.*)", lab.ctl("logs", job)) == [" ".join(FIRST)] * 2
 

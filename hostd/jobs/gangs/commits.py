@@ -141,7 +141,7 @@ class GangCommits:
             try:
                 await volume.set_of_gang(is_of_gang=is_of_gang)
             except (Error, OSError) as error:
-                log.warning("a layer's record is not renewed", why=str(error))
+                log.warning("a layer's mark is not written", why=str(error))
 
     def note_end(self) -> None:
         """Note that the rank's processes have ended."""

@@ -34,6 +34,7 @@ from hostd.errors import (
     NotFoundError,
     QuotaExceededError,
 )
+from hostd.fs.durable import sync_directory
 from hostd.fs.ownership import Owner
 from hostd.fs.saving.layer_record import LayerRecord
 from hostd.fs.saving.merging import CACHE_NAMES, Collision, Merge, files_in, shrunk_files
@@ -50,7 +51,7 @@ from hostd.runtime.saving.source import record_layer
 from hostd.runtime.saving.sources.volume_layer import (
     VolumeLayer,
     VolumeOrigin,
-    origin_of,
+    gang_mark,
     version_below,
 )
 from hostd.runtime.spec import BindMount
@@ -174,8 +175,7 @@ class CommittingVolume:
                 self._owner = root.owner
                 committed = await asyncio.to_thread(Committed.read, root.upper)
                 image = await asyncio.to_thread(version_below, root)
-                if (origin := await asyncio.to_thread(origin_of, root)) is not None:
-                    self.is_of_gang |= origin.is_of_gang
+                self.is_of_gang |= await asyncio.to_thread(gang_mark(root).exists)
                 self._overlays.append(await self._overlay(root, image, committed))
                 with suppress(Error, OSError):  # The daemon may have died before it was recorded.
                     await self._record(self._overlays[-1])
@@ -233,12 +233,26 @@ class CommittingVolume:
             images=(overlay.image,),
             account=self._owner,
             is_cache=self._is_cache,
-            is_of_gang=self.is_of_gang,
         )
 
     async def _record(self, overlay: VolumeOverlay) -> None:
         if not self.mount.read_only:
             await record_layer(overlay.root, self._origin(overlay))
+        if self.is_of_gang:
+            await self._mark(overlay)
+
+    async def _mark(self, overlay: VolumeOverlay) -> None:
+        """Put on the disk whether a layer is committed with a gang. Raises OSError."""
+        mark, is_of_gang = gang_mark(overlay.root), self.is_of_gang
+
+        def write() -> None:
+            if is_of_gang:
+                mark.touch()
+            else:
+                mark.unlink(missing_ok=True)
+            sync_directory(str(mark.parent))
+
+        await finish_in_thread(write)
 
     async def _on_mounted(self, overlay: VolumeOverlay) -> None:
         """Let a subclass prepare a new or adopted overlay."""

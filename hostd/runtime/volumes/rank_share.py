@@ -46,7 +46,7 @@ class SharingVolume(CommittingVolume):
         """Leave the background commits to the gang, or take them back. The next daemon does too."""
         self.is_of_gang = is_of_gang
         for overlay in self._overlays:
-            await self._record(overlay)
+            await self._mark(overlay)
 
     async def read_share(self, *, takes_any: bool) -> tuple[str, bool]:
         """Store the uncommitted changes on this host.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -41,16 +42,11 @@ class VolumeOrigin(LayerOrigin, frozen=True, kw_only=True):
     """The account to which the container's files appeared to belong."""
     is_cache: bool = False
     """See ``Merge``."""
-    is_of_gang: bool = False
-    """It is committed only together with the layers of the other ranks (``rank_share.py``)."""
 
 
-def origin_of(root: RootFS) -> VolumeOrigin | None:
-    """Return the record of a layer, or None if it has no readable one. This blocks."""
-    try:
-        return msgspec.msgpack.decode(LayerRecord(root.upper).read(), type=VolumeOrigin)
-    except OSError, msgspec.DecodeError:
-        return None
+def gang_mark(root: RootFS) -> Path:
+    """Return the file that exists while a layer is committed only with those of other ranks."""
+    return root.upper.with_name("of-gang")
 
 
 def version_below(root: RootFS) -> ImageId:
@@ -59,7 +55,11 @@ def version_below(root: RootFS) -> ImageId:
     The root itself may name a plain copy of that version, which no other host has. The copy has
     the same files, so it serves for a layer without a readable record, such as a read-only one.
     """
-    return (origin_of(root) or root).images[0]
+    try:
+        origin = msgspec.msgpack.decode(LayerRecord(root.upper).read(), type=VolumeOrigin)
+    except OSError, msgspec.DecodeError:
+        return root.images[0]
+    return origin.images[0]
 
 
 class VolumeLayer(LayerSource):
@@ -84,7 +84,10 @@ class VolumeLayer(LayerSource):
         try:
             if await self._writer.exists(self.subject.id):
                 # After a reboot, the files of a rank fit those of its peers no more.
-                await self._save(may_commit=not (self.is_recovered and self._origin.is_of_gang))
+                is_apart = self.is_recovered and await asyncio.to_thread(
+                    gang_mark(self.root).exists
+                )
+                await self._save(may_commit=not is_apart)
         except PermissionDeniedError:  # A cloud instance has no right to an ended job's volumes.
             await self._save(may_commit=False)
 
