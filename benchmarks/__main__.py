@@ -60,7 +60,7 @@ OPTIONS = {
     "placement_rate": ["--rounds 1"],
     "projects": ["--builds 1"],
     "remote_model": ["--rounds 1"],
-    "shared_dir": ["--mib 64 --rounds 3 --mbit 0 50"],
+    "shared_dir": ["--mib 16 --rounds 3 --mbit 0 5"],
     "slow_disks": ["--minutes 3"],
     "slurm": ["--rounds 10"],
     "slurm_commands": ["--no-peer"],
