@@ -203,7 +203,7 @@ class LeftBehind:
 def _may_have_results(directory: bytes) -> bool:
     if _NOT_RESULTS.search(directory + b"/"):
         return False
-    return not is_temporary(directory) or not any(
+    return not is_temporary(directory + b"/") or not any(
         is_no_result(*each.rpartition(b"/")[::2]) for each in _with_parents(directory)
     )
 
