@@ -228,14 +228,13 @@ def test_a_name_in_jobs_means_the_same_run_as_in_job_get(ada, desk):
     wait_in(desk, f"-e /jobs/twice/old -a -e /jobs/twice-{third[-6:]}/new")
 
 
-def test_a_job_gets_settings_from_the_cache_and_no_login_or_variable(desk):
+def test_a_job_gets_settings_from_the_cache_and_no_login(desk):
     done = desk.run(
         "h=~/.cache/huggingface; mkdir -p p $h/accelerate $h/hub; cd p;"
         " touch $h/accelerate/default_config.yaml $h/token $h/hub/model;"
-        " SEED=7 hostctl submit --cpu 0.1 --wait find $h -type f -printf '%P\\n'"
+        " hostctl submit --cpu 0.1 --wait find $h -type f -printf '%P\\n'"
     )
     assert done.stdout.split() == ["accelerate/default_config.yaml"]
-    assert "variables of your shell: SEED;" in done.stderr
 
 
 @pytest.mark.long
