@@ -160,7 +160,7 @@ def test_an_app_that_stops_warns_of_the_spawned_calls_that_it_cancels(daemon, ca
     sleep = other.function(serialized=True, name="sleep")(lambda length: time.sleep(length))
     with other.run():
         sleep.spawn_map([900, 900])
-    assert re.search("without a result: 2.*--detach", capsys.readouterr().err)
+    assert re.search("without a result: 2.*detach=True", capsys.readouterr().err)
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "kill"])
