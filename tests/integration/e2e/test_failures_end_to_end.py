@@ -188,4 +188,4 @@ def test_builds_apps_charts_and_events_are_known_after_a_restart(daemon, before_
     assert get(daemon, "metrics")["at_us"][0] == first_us
     texts = [each["text"] for each in get(daemon, "events")["items"]]
     assert texts.count("submitted train.py --lr 3") == 1
-    assert {"deployed app shaky", "ran app brief"} <= set(texts)
+    assert {"deployed app shaky", "ran app brief"} <= {each.partition(":")[0] for each in texts}
