@@ -25,7 +25,12 @@ while len(os.listdir("/s/" + sys.argv[1])) < int(sys.argv[2]):
     time.sleep(0.05)
 deltalake.write_deltalake("/v/table", pyarrow.table({"n": range(5_000)}), mode="append")
 """
-COUNTS = "import deltalake; print(deltalake.DeltaTable('/v/table').to_pyarrow_table().num_rows)"
+# A thread of pyarrow that calls Python while it shuts down aborts the process, now and then.
+COUNTS = """
+import os, deltalake
+print(deltalake.DeltaTable("/v/table").to_pyarrow_table().num_rows, flush=True)
+os._exit(0)
+"""
 
 
 @pytest.fixture(autouse=True)
