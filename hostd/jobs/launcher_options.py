@@ -74,7 +74,7 @@ def steer_container(spec: ContainerSpec, rank: int, gpus: int) -> tuple[Containe
 
         cache = env.get("XDG_CACHE_HOME", "~/.cache")
         default = env.get("HF_HOME", f"{cache}/huggingface") + "/accelerate/default_config.yaml"
-        default = re.sub("^~", lambda _: env.get("HOME", user.home), default)
+        default = re.sub("^~", lambda _: env.get("HOME", user.home).rstrip("/"), default)
         default = posixpath.normpath(posixpath.join(spec.cwd, default))
         is_in_mount = any(default.startswith(f"{each.target}/") for each in spec.mounts)
         steering = steer(list(spec.args), place, None if is_in_mount else default, read)
