@@ -75,6 +75,7 @@ def request_of(
             needs=spec.needs,
             directories=directories_of(spec.mounts),
             exhausted=exhausted,
+            waits_for_disk=True,
         ),
         cloud=wish_of(spec),
         volume_ids=volume_ids_of(spec.mounts),

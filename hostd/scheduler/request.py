@@ -89,7 +89,7 @@ class Constraints(NamedTuple):
     is_spread: bool = False
     """No two of its ``count`` containers share a host."""
     waits_for_disk: bool = False
-    """It takes no host whose disk is full. Other work takes one last, and its caller hears why."""
+    """It takes no host whose disk is full. Work that may free space takes one last."""
     live: tuple[LiveTie, ...] = ()
     """The allocator works them out from the request's ``volume_ids``."""
     unfit: tuple[HostId, ...] = ()

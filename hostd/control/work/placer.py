@@ -99,6 +99,7 @@ class Placer:
             constraints = constraints._replace(only_host=self.cluster.host_id)
         elif origin is not None and self._has_sandbox_slot(origin):
             constraints = Constraints(hosts=(origin,))
+        constraints = constraints._replace(waits_for_disk=True)
         return self._allocate(
             "sandbox",
             requester,

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -157,16 +158,37 @@ def test_a_job_that_ends_on_a_disk_that_others_filled_waits_for_space_and_runs_o
     assert "result" in [each["path"] for each in ask(small, "GET", f"/jobs/{job}/files")["items"]]
 
 
-def test_a_job_does_not_start_on_a_full_disk_and_says_so(small):
-    job, filler = submit(small, "true", is_held=True), small.data_dir.parent / "filler"
+@contextmanager
+def filled_by_others(daemon):
+    filler = daemon.data_dir.parent / "filler"
+
+    def is_full():
+        """The daemon frees what it can, so the disk is filled again for each look."""
+        subprocess.run(["sh", "-c", f"cat /dev/zero >> {filler}"], capture_output=True, check=False)
+        usages = filter(None, (each["usage"] for each in ask(daemon, "GET", "/hosts")["items"]))
+        return any(each["disk_free_bytes"] < 2**20 for each in usages)
+
     try:
-        subprocess.run(["sh", "-c", f"cat /dev/zero > {filler}"], capture_output=True, check=False)
-        until(lambda: ask(small, "GET", "/hosts")["items"][0]["usage"]["disk_free_bytes"] < 2**20)
-        assert small.hostctl("job", "release", job).returncode == 0
-        until(lambda: "is full" in ask(small, "GET", f"/jobs/{job}")["reason"])
+        until(is_full)
+        yield
     finally:
         filler.unlink()
+
+
+def test_jobs_and_sandboxes_do_not_start_on_a_full_disk_and_say_so(small):
+    job = submit(small, "true", is_held=True)
+    with ThreadPoolExecutor() as pool, filled_by_others(small):
+        assert small.hostctl("job", "release", job).returncode == 0
+        until(lambda: "is full" in ask(small, "GET", f"/jobs/{job}")["reason"])
+        wanted = {"image_id": small.image, "isolation": "runc"}
+        box = pool.submit(ask, small, "POST", "/sandboxes", wanted)
+        until(lambda: reasons_of(small).count("is full") == 2)
     assert ended(small, job)["state"] == "succeeded"
+    small.hostctl("sandbox", "stop", box.result()["id"], check=True)
+
+
+def reasons_of(daemon):
+    return " ".join(each["reason"] for each in ask(daemon, "GET", "/waiting")["items"])
 
 
 def test_the_owner_of_a_sandbox_that_fills_it_is_notified(small):
@@ -235,6 +257,12 @@ def test_of_functions_the_one_most_over_its_ephemeral_disk_ends(tmp_path, monkey
                 over.remote((disk.f_bavail * disk.f_frsize >> 20) - RESERVE_MIB // 2, 600)
             assert "ephemeral_disk" in raised.value.hint
             assert within.remote(100, 0) == first
+        until(lambda: has_room(daemon))
+        with app.run(), ThreadPoolExecutor() as pool:
+            with filled_by_others(daemon):
+                waiting = pool.submit(over.remote, 1, 0)
+                until(lambda: "is full" in reasons_of(daemon))
+            assert waiting.result(120)
 
 
 def test_of_memory_the_one_most_over_its_request_ends_and_hears_that_the_host_ran_short(

@@ -239,7 +239,7 @@ def test_a_nearly_full_disk_is_taken_after_one_with_room_and_before_a_full_one()
     assert [lab.hosts_of(name) for name in "abc"] == [["roomy"], ["nearly"], ["full"]]
 
 
-def test_a_full_disk_is_waited_for_by_jobs_and_taken_last_by_others():
+def test_a_full_disk_is_waited_for_by_some_work_and_taken_last_by_others():
     lab = UnlikeHosts(host("full", is_disk_full=True), host("small", cpu=2))
     for name in ("first", "second", "third"):
         lab.submit(name, cpu=1)
