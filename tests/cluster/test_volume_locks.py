@@ -130,8 +130,10 @@ def test_a_holder_that_is_lost_with_its_host_blocks_nobody_for_ever(lab):
     hold = "flock /v/lock sh -c 'touch /s/held; sleep 3000'"
     holder = submit(lab, 3, "lost", "--", "sh", "-c", hold)
     wait_for("the lock", (lab.shared / "held").exists)
+    # Work that has not started would wait in the queue for the silent host's last files.
+    waiter = submit(lab, 1, "lost", "--", "sh", "-c", "touch /s/asks; flock /v/lock echo mine")
+    wait_for("the waiter's start", (lab.shared / "asks").exists)
     with lab.switched_off(3, is_power_cut=False):
-        waiter = submit(lab, 1, "lost", "--", "flock", "/v/lock", "echo", "mine")
         assert output(lab, waiter) == "mine"
     lab.try_ctl("-y", "job", "cancel", holder)
 
