@@ -79,11 +79,18 @@ class Writers:
 
     def all_go_on(self):
         before = self.counts()
-        wait_for(
-            "more rows",
-            lambda: all(n > m + 5 for n, m in zip(self.counts(), before, strict=True)),
-            deadline_s=300,
-        )
+        try:
+            wait_for(
+                "more rows",
+                lambda: all(n > m + 5 for n, m in zip(self.counts(), before, strict=True)),
+                deadline_s=300,
+            )
+        except AssertionError:
+            print(before, self.counts())
+            for job in self.jobs.values():
+                done = self.lab.try_ctl("logs", job)
+                print(done.stdout, done.stderr)
+            raise
 
     def end(self):
         """Return the rows that the jobs' last attempts have reported, and those in the database."""
@@ -97,7 +104,7 @@ class Writers:
 
 def test_sqlite_keeps_all_rows_while_each_daemon_is_killed(lab):
     writers = Writers(lab, "rows", a=1, b=2, c=2)
-    for host in (lab.leader(), lab.host(2), lab.host(1)):
+    for host in (lab.leader(), lab.host(2), lab.host(1)) * 3:
         host.kill9()
         host.start()
         writers.all_go_on()

@@ -68,6 +68,10 @@ class _File:
     reads: int = 0
     version: int = 0
     """The container has all that was written under the lock up to this version."""
+    committed_version: int = 0
+    """This version has all that the container has written under the lock."""
+    has_caught_up: bool = False
+    """This daemon has let a writer in. An earlier one may only have taken the row."""
     needed_version: int = 0
     renewed_at_s: float = 0.0
     """A delivery has last changed its content in place at this time."""
@@ -267,7 +271,7 @@ class MountLocks:
         if file.has_row and path not in self._behind:
             gate = "exclusive" if is_writing else "shared"
         if is_writing:
-            file.is_dirty = self.has_written = True
+            file.is_dirty = file.has_caught_up = self.has_written = True
             file.spared_until_s = 0.0
         elif file.is_unused:
             file.spared_until_s = time.monotonic() + FIRST_USE_S
@@ -302,7 +306,7 @@ class MountLocks:
 
     async def _give_way(self, question: LockQuestion, file: _File, until_s: float) -> LockAnswer:
         if not (file.is_dirty or question.takes_row):
-            return LockAnswer(state="free", version=file.version)
+            return LockAnswer(state="free", version=file.committed_version)
         pause_s = PAUSE_S_MIN
         while True:
             use = await self._use_of(question.path)
@@ -317,13 +321,15 @@ class MountLocks:
             return LockAnswer(state="later", why="is making its last commit")
         file.has_wal = use.has_wal
         if file.is_dirty:
-            file.version = max(file.version, await self.volume.commit_for_lock())
+            file.committed_version = await self.volume.commit_for_lock()
+            if file.has_caught_up:
+                file.version = max(file.version, file.committed_version)
             file.is_dirty = False
         if question.takes_row:
             file.given_turn = max(file.given_turn, question.turn)
             file.has_row &= file.turn > file.given_turn
             file.given_to, file.given_at_s = question.asker, time.monotonic()
-        return LockAnswer(state="free", version=file.version)
+        return LockAnswer(state="free", version=file.committed_version)
 
     async def _use_of(self, path: bytes) -> FileUse:
         """Close the gate of a file, and return how the container uses it."""
