@@ -249,8 +249,8 @@ def test_a_cancelled_call_replaces_nothing_and_its_container_goes_on_as_before(l
     late = f"until [ -e {go_at} ]; do sleep 0.02; done; echo stale >/v/model"
     call = shell.spawn(f"touch {began_at}; {late}", ignores_cancel=True)
     wait_for("its start", began.exists)
-    call.cancel()
     volume.put("final")
+    call.cancel()  # Nothing slow may follow, since its container is killed after a few seconds.
     go.touch()
     conflicts = f"/volumes/{volume.handle.object_id}/conflicts"
     wait_for("its commit", lambda: lab.api("GET", conflicts)["items"])
