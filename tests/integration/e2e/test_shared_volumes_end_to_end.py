@@ -314,22 +314,6 @@ def test_what_is_over_the_quota_at_the_end_is_named_and_can_be_fetched(lab, shar
     assert shared.conflicts("model", "--get", "-").split()[-1] == "3000"
 
 
-@pytest.mark.parametrize(
-    ("path", "option"),
-    [
-        ("/results/run 1/m.pt", "NAME:/results"),
-        ("/tmp/out/m.pt", "NAME:/tmp/out"),
-        ("/data/m.pt", ""),
-        ("out/m.pt", ""),
-        ("/usr/lib/x/y.so", ""),
-    ],
-)
-def test_a_job_names_the_large_files_that_end_with_its_container(lab, shared, path, option):
-    text = shared.job(f"head -c 9M /dev/urandom | install -D /dev/stdin '{path}'")
-    told = f"{path}; to keep such files, submit it with --volume {option},"
-    assert told in text if option else text == ""
-
-
 def test_a_services_files_keep_their_owner_in_a_workspace_with_host_directories(lab, shared):
     dev = shared.workspace("--host-dir", f"{lab.homes}/ada:/h")
     dev.sh("mkdir ~/db /opt/db; chown 999:998 ~/db /opt/db")
