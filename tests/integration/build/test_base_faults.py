@@ -140,6 +140,23 @@ async def test_arguments_environment_and_result(tmp_path, cas, mmdebstrap):
     assert f"SOURCE_DATE_EPOCH={base.EPOCH_S}" in lines
 
 
+@pytest.fixture
+async def all_ended(monkeypatch):
+    """Wait for the end of each run's output, which comes when its last process has gone."""
+    start, processes = program_module._start, []
+
+    async def noted_start(*arguments):
+        processes.append(await start(*arguments))
+        return processes[-1]
+
+    monkeypatch.setattr(program_module, "_start", noted_start)
+    yield
+    async with asyncio.timeout(60):
+        for each in processes:
+            await each.communicate()
+
+
+@pytest.mark.usefixtures("all_ended")
 async def test_cancelled_run_leaves_no_process_and_no_files(tmp_path, cas, mmdebstrap):
     mmdebstrap("echo begun; sleep 1000")
     lines = []
@@ -151,6 +168,7 @@ async def test_cancelled_run_leaves_no_process_and_no_files(tmp_path, cas, mmdeb
     assert not (tmp_path / "scratch").exists()
 
 
+@pytest.mark.usefixtures("all_ended")
 async def test_run_that_takes_too_long_is_ended(tmp_path, cas, mmdebstrap, monkeypatch):
     monkeypatch.setattr(program_module, "TIMEOUT_S", 0.3)
     mmdebstrap("sleep 1000")
