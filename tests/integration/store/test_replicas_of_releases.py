@@ -17,6 +17,7 @@ STOP_ONE_BY_ONE = """
 import asyncio, os, pathlib, sys, traceback
 import hostd
 from hostd.clock import SystemClock
+from hostd.errors import Error
 from hostd.store import RecordLayer, RecordSandbox, Store
 from hostd.store.raft import Membership, core
 
@@ -66,7 +67,7 @@ async def retried(work):
     while True:
         try:
             return await work()
-        except hostd.Error:
+        except Error:
             await asyncio.sleep(0.02)
 
 async def main():
