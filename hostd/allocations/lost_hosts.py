@@ -5,12 +5,13 @@ The leader waits for a silent host as long as the work had run, within that host
 *overdue*. A job then runs elsewhere as soon as there is room; other work is given up.
 
 A host that is connected with another release is not silent. Its work runs on, and the wait for it
-begins anew for as long as the host waits for its upgrade.
+begins anew for as long as the host waits for its upgrade. The same holds for a job that has exited,
+for as long as the deputy of its host's daemon says so (``jobs/deputy.py``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -40,6 +41,8 @@ class HostState(NamedTuple):
     """Without a port."""
     has_other_release: bool = False
     """It answers, but takes no part in the lab until it is upgraded."""
+    exited: Collection[str] = ()
+    """Its daemon is away, but its machine is up and has the ends of these attempts."""
 
     def cause(self, finding: Finding) -> str:
         """Return a finding in the words of the attempt's owner."""
@@ -58,21 +61,24 @@ def check_host(
     now_us: int,
     *,
     at_least_s: float = 0,
+    is_end_kept: bool = False,
 ) -> tuple[int | None, Finding | None]:
     """Return until when an attempt's host is waited for, and what must happen now. Pure.
 
     Args:
         waits_until_us: the first result of the last call; None while the host is there.
         at_least_s: the shortest wait, for work that nothing can start in place of.
+        is_end_kept: the attempt has exited, and its end needs nothing but the host's next daemon.
     """
     if host.is_removed:
         return waits_until_us, "removed"
     if host.is_connected:
         return None, "drained" if host.is_drained else None
-    if waits_until_us is None or host.has_other_release:
+    is_renewed = host.has_other_release or is_end_kept
+    if waits_until_us is None or is_renewed:
         wait_s = max(host.patience_s((now_us - started_at_us) / 1e6), at_least_s)
         waits_until_us = now_us + round(wait_s * 1e6)
-    is_overdue = waits_until_us <= now_us and not host.has_other_release
+    is_overdue = waits_until_us <= now_us and not is_renewed
     return waits_until_us, "overdue" if is_overdue else None
 
 
@@ -105,4 +111,5 @@ class HostStates:
             patience_s=self.patience_of(host_id).wait_s,
             address="" if row is None else parse_address(row.address)[0],
             has_other_release=host_id in cluster.other_releases(),
+            exited=() if is_connected else cluster.heard_exits.of(host_id),
         )

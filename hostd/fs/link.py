@@ -57,6 +57,8 @@ class DaemonLink:
         self._stream: trio.SocketStream | None = None
         self._linked = trio.Event()
         """Replaced by another one when the daemon is lost."""
+        self._lost = trio.Event()
+        """Replaced by another one when a daemon is found."""
         self._tokens = itertools.count(1)
         self._waiting: dict[int, trio.MemorySendChannel[str | None]] = {}
         self._limits: set[trio.CancelScope] = set()
@@ -71,7 +73,13 @@ class DaemonLink:
         """
         self._stream = await trio.open_unix_socket(str(self._socket))
         await self._send(control.Ready(pid=os.getpid()))
+        if self._lost.is_set():
+            self._lost = trio.Event()
         self._linked.set()
+
+    async def wait_until(self, *, is_linked: bool) -> None:
+        """Return when there is a daemon, or when it has been lost."""
+        await (self._linked if is_linked else self._lost).wait()
 
     async def run(self, obey: Obey, is_needed: Callable[[], Awaitable[bool]]) -> None:
         """Obey one daemon after the other, until one says stop or nobody needs this process."""
@@ -83,6 +91,7 @@ class DaemonLink:
                 await trio.aclose_forcefully(self._stream)
             log.warning("the daemon is gone")
             self._linked = trio.Event()
+            self._lost.set()
             for waiting in self._waiting.values():
                 waiting.send_nowait(None)
             if not await self._call_again(is_needed):

@@ -45,6 +45,7 @@ from hostd.fs.cas import CAS
 from hostd.fs.changing import notes
 from hostd.fs.changing.serving import CHANGING, ChangingFS
 from hostd.fs.checkfs import CHECK, CheckFS
+from hostd.fs.deputizing import keep_deputy
 from hostd.fs.faultfs import DATA, FAULT, FaultFS
 from hostd.fs.handover import connect
 from hostd.fs.index import Attributes
@@ -472,6 +473,7 @@ async def serve(arguments: argparse.Namespace) -> None:
             await link.call()
             nursery.start_soon(follow, nursery.cancel_scope)
             nursery.start_soon(link.send_notes)
+            nursery.start_soon(keep_deputy, link, arguments.run_dir)
             nursery.start_soon(_close_idle, trees, changing, cas)
             nursery.start_soon(_read_stamps, cas)
             # Before the first request is read: those that wait may be for images.

@@ -316,8 +316,8 @@ class JobAttempt(Attempt, Workload):
             tasks.create_task(self._overlay_faults.run_until(has_ended, paths))
             tasks.create_task(results.run_until(has_ended, is_adopted=self._is_adopted))
             kept.end = end = end or await self._watch(kept)
+            self._note_outcome(end.outcome)
             has_ended.set()
-            self._unsent.note_exit(end.outcome)
             self._keep()
             await self.allocation.stop()
             await self._release(end)
@@ -335,6 +335,11 @@ class JobAttempt(Attempt, Workload):
             self.say(problem)
         await self.allocation.wait_evicted()
         return self._with_losses(kept, end, [_left_out_text(layer), of_inputs], uncommitted)
+
+    def _note_outcome(self, outcome: JobOutcome) -> None:
+        self._unsent.note_exit(outcome)
+        if self._rank is not None:
+            self._rank.files.note_outcome(outcome)
 
     async def _read_rest(self, results: Collector, *, has_succeeded: bool) -> None:
         await results.read_rest(has_succeeded=has_succeeded)
@@ -716,6 +721,7 @@ class JobAttempt(Attempt, Workload):
             memory_limit_mib=self._memory_limit_mib,
             deadline_s=time.monotonic() + self._job.terms.time_s,
             time_s=self._job.terms.time_s,
+            is_rank=self._job.terms.nodes > 1,
         )
         assert allocation.root is not None, self.id
         await record_layer(allocation.root, self._origin(kept, allocation.root))

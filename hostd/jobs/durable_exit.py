@@ -42,7 +42,7 @@ class DurableExits:
         await asyncio.sleep(SMALL_SAVE_S if is_small else 0)
         async with self._syncing:
             try:
-                await asyncio.to_thread(_write, end, root, volumes)
+                await asyncio.to_thread(write_end, end, root, volumes)
             except OSError as error:
                 log.warning("a power cut would repeat a job", id=end.container_id, why=str(error))
 
@@ -56,7 +56,8 @@ class DurableExits:
             return  # The attempt has no note, and counts as lost.
 
 
-def _write(end: AttemptEnd, root: Path, volumes: Sequence[Path]) -> None:
+def write_end(end: AttemptEnd, root: Path, volumes: Sequence[Path]) -> None:
+    """Write the note, and mark the layers as complete. This blocks, and raises OSError."""
     root.with_name(NOTE).write_bytes(msgspec.msgpack.encode(end))
     # The root comes last, because its mark promises that all files of the attempt are whole.
     for upper in (*volumes, root):

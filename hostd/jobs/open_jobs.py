@@ -52,6 +52,10 @@ class Running:
     has_exited: bool = False
     """Its processes have ended and its allocation is free, but its end waits for its files."""
 
+    def is_end_kept_by(self, host: HostState) -> bool:
+        """Return whether a host without a daemon has an end of this attempt that still counts."""
+        return self.row.container_id in host.exited and self.row.stop in (None, "stopped")
+
 
 @dataclass(slots=True, eq=False)
 class ImageWait:
@@ -409,7 +413,7 @@ class OpenJobs:
         overdue = [e for e in self._overdue.get(job, ()) if job.part_of(e.row.position) == part]
         for absent in overdue[:1]:
             host = self._host(absent.row.host_id)
-            if host.is_connected or host.has_other_release:
+            if host.is_connected or host.has_other_release or absent.is_end_kept_by(host):
                 self._set_overdue(absent, is_overdue=False)
             else:
                 self._lose(absent, host.cause("overdue"), now_us)
@@ -454,7 +458,11 @@ class OpenJobs:
     def _watch(self, running: Running, host: HostState, now_us: int) -> None:
         row, job = running.row, running.job
         running.waits_until_us, finding = check_host(
-            host, row.started_at_us, running.waits_until_us, now_us
+            host,
+            row.started_at_us,
+            running.waits_until_us,
+            now_us,
+            is_end_kept=running.is_end_kept_by(host),
         )
         if finding == "drained":
             self.stop(row.container_id, "interrupted", f"was interrupted: {host.cause(finding)}")

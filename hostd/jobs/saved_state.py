@@ -49,6 +49,8 @@ class KeptAttempt(SavedContainer, kw_only=True):
     """On the host's monotonic clock."""
     time_s: float
     """The time limit from which the deadline follows."""
+    is_rank: bool = False
+    """It is one of several ranks of a gang."""
     began_at_us: int = 0
     is_warned: bool = False
     was_warned: bool = False

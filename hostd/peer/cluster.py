@@ -34,7 +34,7 @@ from hostd.errors import (
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.model.health import Condition
-from hostd.peer import installer
+from hostd.peer import deputies, installer
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.connection import UNKNOWN_EPOCH, Hello
 from hostd.peer.fence import Fence
@@ -59,7 +59,14 @@ from hostd.peer.port import HostsPort
 from hostd.peer.relay import Relay
 from hostd.peer.replication import LogTransport
 from hostd.peer.token import JoinToken
-from hostd.peer.trust import CA_KEY, HOST_CERTIFICATE, Trust, name_in_certificate, write_secret
+from hostd.peer.trust import (
+    CA_KEY,
+    HOST_CERTIFICATE,
+    Trust,
+    host_of,
+    name_in_certificate,
+    write_secret,
+)
 from hostd.store import (
     AddToken,
     AdmitHost,
@@ -134,6 +141,7 @@ class Cluster:
         )
         self._alone_since_us = clock.monotonic_us()
         self.contact = LeaderContact(config.data_dir, clock)
+        self.heard_exits = deputies.HeardExits(clock)
         self.fence = Fence(config.data_dir, store)
         self._pki = config.data_dir / PKI
         self.trust: Trust | None = None
@@ -270,8 +278,23 @@ class Cluster:
         before, self.hosts = self.hosts, {row.id: row for row in rows if row.state != "removed"}
         if self.hosts != before:
             self.hosts_changed()
+            self._name_members_to_deputy()
         if self.peers is not None and not self.is_guest:
             self.peers.know(self._dialled_addresses())
+
+    def _name_members_to_deputy(self) -> None:
+        addresses = {
+            key: address
+            for key, address in self._direct_addresses().items()
+            if key != self.host_id and self.hosts[key].role == "member"
+        }
+        if self.is_guest or not Trust.exists(self._pki):
+            return
+        try:
+            members = deputies.Members(addresses, str(self._pki.absolute()))
+            deputies.write_members(self._config.run_dir, members)
+        except OSError as error:
+            log.warning("the deputy may not reach the leader", why=str(error))
 
     def use_tunnels(self, tunnels: dict[HostId, str]) -> None:
         """Dial the rented machines at these addresses on this host's loopback."""
@@ -784,6 +807,12 @@ class Cluster:
                 return web.FileResponse(kept.path)
             case "POST", "/renew":
                 return web.Response(text=self._renew_late(trust, await request.read()))
+            case "POST", deputies.EXITS_PATH:
+                sender = host_of(request.get_extra_info("peercert"))
+                if sender is None or sender not in self.hosts or is_guest(sender):
+                    raise AuthError("only a host of this lab can report its jobs")
+                self.heard_exits.hear(sender, await request.read())
+                return web.Response(status=204)
             case "POST", "/join":
                 wish = msgspec.json.decode(await request.read(), type=JoinRequest)
                 try:

@@ -6,6 +6,7 @@
     GET  /ca.crt          the cluster's CA; a joining host checks it by its token
     POST /join            a token and a signing request for a certificate (``joining.py``)
     POST /renew           an expired certificate for a new one (``late_renewal.py``)
+    POST /exits           the jobs that have exited on a host without a daemon (``deputies.py``)
 
 Whoever shows a certificate of the cluster and speaks ``hostd/1`` (ALPN) is a host; all others get
 these routes and nothing else. A certificate of another CA ends the handshake. Connections for

@@ -43,6 +43,7 @@ class SmallLab(Lab):
         super().__init__(count, **options)
         self.disks = dict(disks)
         self._has_base_image = has_base_image
+        self._orphans = {}
         self.work = Path(tempfile.mkdtemp(prefix="small-lab-", dir=CACHE))
         for host in self.hosts:
             host.settings.update(settings)
@@ -144,16 +145,25 @@ class SmallLab(Lab):
         finally:
             self.host(number).start()
 
+    def kill_daemon(self, number):
+        """Kill the daemon alone. ``switched_off`` still finds the processes that it has left."""
+        self._orphans[number] = psutil.Process(self.host(number).process.pid).children()
+        self.host(number).kill9()
+
     def _kill_machine(self, number, *, is_power_cut=True):
         """Kill all that a host runs. At a power cut, its disk forgets what was not synced."""
         host = self.host(number)
-        daemon = psutil.Process(host.process.pid)
-        daemon.suspend()  # It must not see the errors of its disk, nor the ends of its containers.
+        if host.is_running:
+            daemon = psutil.Process(host.process.pid)
+            daemon.suspend()  # It must not see its disk's errors, nor the ends of its containers.
+            tops = daemon.children()
+        else:
+            tops = [each for each in self._orphans.pop(number) if each.is_running()]
         if is_power_cut:
             fd = os.open(host.data_dir, os.O_RDONLY)
             fcntl.ioctl(fd, EXT4_IOC_SHUTDOWN, struct.pack("I", WITHOUT_FLUSH))
             os.close(fd)
-        for each in daemon.children(recursive=True):
+        for each in _with_descendants(tops):
             with contextlib.suppress(psutil.Error):
                 each.kill()
         _end_nfs(host)
@@ -183,6 +193,14 @@ class SmallLab(Lab):
         wait_for("the removal", lambda: self.api("DELETE", f"/hosts/{gone}"))
         self.join(host)
         wait_for("all hosts are members", lambda: all(map(self.is_whole, self.hosts)))
+
+
+def _with_descendants(processes):
+    found = list(processes)
+    for each in processes:
+        with contextlib.suppress(psutil.Error):
+            found += each.children(recursive=True)
+    return found
 
 
 def _end_nfs(host):

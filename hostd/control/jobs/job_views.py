@@ -299,6 +299,8 @@ class _Present:
         host = self._job_controller.host(running.row.host_id)
         if host.has_other_release:
             return f"it waits for host {host.name}, which keeps it until that host is upgraded"
+        if running.is_end_kept_by(host):
+            return f"it has exited, and waits with its files for hostd to start on host {host.name}"
         left_s = ((running.waits_until_us or 0) - self.now_us) / 1e6
         then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
         if running.ranks:

@@ -12,6 +12,7 @@ from hostd.errors import Error
 from hostd.ids import now_us
 from hostd.log import get_logger
 from hostd.model.conflicts import path_text
+from hostd.model.jobs import JobOutcome
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.jobs import AttemptEnd
@@ -54,6 +55,16 @@ class RankFiles:
         """What other ranks have answered, which counts even if the state has not heard it."""
         self._say: Callable[[str], None] | None = say
         self._unsaid: list[str] = []
+        self._void: tuple[Finding, ...] = ()
+
+    def note_outcome(self, outcome: JobOutcome) -> None:
+        """Take how the rank has ended, before its files are judged for the last time.
+
+        A rank that has not finished its work keeps to itself what counts only after a success.
+        Otherwise a peer that succeeds at the same moment would fail, and prevent the next attempt.
+        """
+        if outcome not in ("succeeded", "stopped"):
+            self._void = ("renamed_temporary", "deleted_shards")
 
     def say(self, line: str) -> None:
         """Write a line into the rank's log, or keep it if that is closed."""
@@ -70,7 +81,7 @@ class RankFiles:
 
     async def report(self, finding: Finding, remover: int, path: bytes) -> None:
         """Record a finding in the state, and name its directory in the log."""
-        if finding not in self.own:
+        if finding not in self.own and finding not in self._void:
             self.own.add(finding)
             name = path_text(path.removeprefix(self._prefix))
             self.say(f"{_LINES[finding].format(remover, name, self._row.rank)}; {ADVICE}")
