@@ -1,5 +1,6 @@
 """A restored lab does nothing in the world until an admin resumes it."""
 
+import asyncio
 import sqlite3
 import threading
 from contextlib import closing
@@ -7,7 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from tests.cluster.lab import wait_for
+import hostd
+from tests.cluster.lab import give_base_image, wait_for
 from tests.daemon_process import DaemonProcess, free_port
 from tests.fakes.clouds import fake_cloud
 from tests.support.backups import back_up, restored_copy
@@ -85,3 +87,36 @@ def test_queue_schedules_pools_and_notifications_wait_for_the_admin(tmp_path, mo
             wait_for("the pool", lambda: cloud.calls)
             wait_for("the notifications", lambda: hook.bodies)
             assert "paused since a restore" not in copy.hostctl("doctor").stdout
+
+
+WARM = """
+import hostd
+
+app = hostd.App("warm")
+
+
+@app.function(min_containers=1)
+def answer():
+    return 42
+"""
+
+
+@pytest.mark.long
+def test_a_warm_container_waits_for_the_admin_too(tmp_path):
+    def containers(daemon):
+        return daemon.client().request("GET", "/api/v1/containers")["items"]
+
+    (tmp_path / "passphrase").write_text("a passphrase for this test\n")
+    (tmp_path / "warm.py").write_text(WARM)
+    asyncio.run(give_base_image(tmp_path / "real"))
+    with DaemonProcess(tmp_path / "real") as real:
+        ctl(real, "deploy", "warm.py", cwd=tmp_path)
+        wait_for("its container", lambda: containers(real))
+        back_up(real, tmp_path, "backups")
+    with restored_copy(tmp_path, "backups") as copy:
+        function = hostd.Function.from_name("warm", "answer", client=copy.client())
+        call = function.spawn()
+        wait_for("its reason", lambda: "backup resume" in ctl(copy, "explain", call.object_id))
+        assert containers(copy) == []
+        ctl(copy, "backup", "resume")
+        assert call.get(timeout=120) == 42
