@@ -34,6 +34,8 @@ other versions. So change it only if the new program cannot work on the images o
 _MAKEFILE = re.compile(r"(?i)(^|/)(gnu)?makefile$|\.(mk|ninja)$")
 _INPUT_THAT_DIFFERS = {"/modification times": "unknown"}
 """No project has this path, so whoever compares the inputs asks for the step to run again."""
+_LOST_ITS_WORK = re.compile(r"the build has changed |--setup has not replaced ")
+"""Steps of 0.7.0 and earlier gave these warnings. They gave none for a file below ``build/``."""
 _AGENT_SOCKET = "/run/hostd/ssh-agent"
 _START = f"""\
 for needs in "and __import__('importlib.util').util.find_spec('pip')" ""; do
@@ -122,6 +124,15 @@ class _StoredReport(ProjectReport, frozen=True, kw_only=True):
 
     has_times: bool = False
     """The step saw the real modification times of the project's files."""
+    keeps_changes: bool = False
+    """What the step has changed of those files is in the image."""
+
+    def may_lack_its_changes(self) -> bool:
+        """Return whether a sent file or an earlier package may have won over the step's own."""
+        if self.keeps_changes:
+            return False
+        has_build = any("/build/" in f"/{path}" for path in self.inputs)
+        return has_build or any(map(_LOST_ITS_WORK.match, self.warnings))
 
     def may_depend_on_wrong_times(self) -> bool:
         """Return whether a tool such as ``make`` may have kept an outdated file of the project."""
@@ -147,9 +158,21 @@ class Reports:
             raise _unusable("it is missing")
         stored = await self._decoded(index.inline_data(nid), index.digest(nid))
         inputs = stored.inputs
-        if wants_times and stored.may_depend_on_wrong_times():
+        if wants_times and (stored.may_depend_on_wrong_times() or stored.may_lack_its_changes()):
             inputs = {**inputs, **_INPUT_THAT_DIFFERS}
-        return ProjectReport(inputs=inputs, variables=stored.variables, warnings=stored.warnings)
+        return ProjectReport(
+            inputs=inputs,
+            replaced=stored.replaced,
+            variables=stored.variables,
+            warnings=stored.warnings,
+        )
+
+    async def replaced_in(self, tree: Tree) -> dict[str, str]:
+        """Return the ``replaced`` of an image's last report, if it has one."""
+        node = tree.lookup(REPORT)
+        if node is None or node.size > REPORT_BYTES_MAX:
+            return {}
+        return (await self._decoded(node.inline, node.digest)).replaced
 
     async def activated(self, config: ImageConfig, tree: Tree) -> ImageConfig:
         """Return the configuration with the variables that the step has exported."""

@@ -93,6 +93,9 @@ class ProjectReport(Reply, frozen=True, kw_only=True):
     inputs: dict[str, str] = {}
     """The SHA-256 of each file that it depends on; for a directory, that of its sorted names.
     Keys that begin with a slash stand for other facts, which ``project_inputs.py`` describes."""
+    replaced: dict[str, str] = {}
+    """This step or an earlier one has changed or deleted these paths of the image. A sent file
+    gives way to that if it still has this ``sent_form`` (``project_inputs.py``)."""
     variables: EnvMap = {}
     """The step has added these to the image's configuration."""
     warnings: list[str] = []

@@ -43,6 +43,11 @@ def names_input(pattern: str) -> str:
     return _NAMES + pattern
 
 
+def sent_form(digest: str | None, target: str | None) -> str:
+    """Return what identifies a file, a link or a directory in the ``replaced`` of a report."""
+    return f"link:{digest_of(target)}" if target is not None else digest or "directory"
+
+
 def digest_of(*facts: object) -> str:
     """Return a digest of values that JSON can hold."""
     return hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()

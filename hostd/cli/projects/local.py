@@ -11,9 +11,11 @@ from hostd.sdk.image import Image
 from hostd.sdk.output import PlainOutput
 from hostd.sdk.projects.environment import Environment
 from hostd.sdk.projects.job_table import OF_IMAGES, with_defaults
+from hostd.sdk.source import Entry
 from hostd.sdk.submission.job_directory import DIRECTORY, JobFiles
 from hostd.sdk.upload import Contents
 from hostd.sdk.work_needs import WorkNeeds
+from hostd.shared.project_inputs import sent_form
 
 
 class LocalProject:
@@ -42,10 +44,23 @@ class LocalProject:
             tell(self._settings, "hint", hint)
         return built(self._settings, image, work)
 
+    def _entries(self) -> list[Entry]:
+        """Return the files without those that the build has changed or deleted."""
+        sources = self._environment.sources
+        replaced, top = sources.replaced if sources else {}, self.remote or DIRECTORY
+
+        def gives_way(entry: Entry) -> bool:
+            if (form := replaced.get(top + entry.remote.removeprefix(DIRECTORY))) is None:
+                return False
+            digest = Contents().describe([entry])[0].get("digest")
+            return form == sent_form(str(digest) if digest else None, entry.target)
+
+        return [each for each in self._files.entries() if not gives_way(each)]
+
     def upload(self) -> list[dict[str, object]]:
         """Send the files, and return them as the ``source`` of a request."""
         contents = Contents()
-        source = contents.describe(list(self._files.entries()))
+        source = contents.describe(self._entries())
         contents.upload(self._settings.client(), PlainOutput())
         return source
 

@@ -61,7 +61,7 @@ class WorkspaceProject(LocalProject):
     def _send_archive(self, socket: WebSocket) -> None:
         sink = cast("IO[bytes]", SimpleNamespace(write=lambda data: socket.send([STDIN, data])))
         with tarfile.open(fileobj=sink, mode="w|", bufsize=READ_BYTES, dereference=True) as archive:
-            for entry in self._files.entries():
+            for entry in self._entries():
                 name = "." + entry.remote.removeprefix(DIRECTORY)
                 if entry.target is None:
                     archive.add(entry.local, name, recursive=False)

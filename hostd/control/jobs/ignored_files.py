@@ -14,6 +14,7 @@ import stat
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from hostd.build.projects import Reports
 from hostd.errors import PermissionDeniedError
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.versions.compare import changed_files, content_digest
@@ -129,6 +130,7 @@ class IgnoredFiles:
             PermissionDeniedError: its image has one of them, as after ``COPY . .``.
         """
         submitted = await self._submitted(row)
+        await self._refuse_edited_secrets(row)
 
         def store() -> ImageId:
             image = view_of(self.images, row.layers[-1]).tree
@@ -138,6 +140,24 @@ class IgnoredFiles:
             return self._without(row.layers[0], real)
 
         return await asyncio.to_thread(store)
+
+    async def _refuse_edited_secrets(self, row: JobRow) -> None:
+        """An ignored file that the build has edited lies in the image, perhaps with its secrets."""
+        await self.fs.have_index(row.layers[-1])
+        image = (await asyncio.to_thread(view_of, self.images, row.layers[-1])).tree
+        tops = tuple(f"{each}/" for each in row.program.ignored_by_git)
+        for path in await Reports(self.images, self.fs).replaced_in(image):
+            node = image.lookup(os.fsencode(path)) if f"{path}/".startswith(tops) else None
+            if node is None or not stat.S_ISREG(node.mode):
+                continue
+            name = os.fsencode(os.path.basename(path))
+            is_private = f"{path}/" in tops and _PRIVATE_NAME.search(name)
+            if is_private or any(credentials_in(await self._head(node))):
+                raise PermissionDeniedError(
+                    f"job {row.id} cannot be replayed by a colleague, because its image has a file"
+                    " that git ignores",
+                    hint=f"{row.owner} can edit that file by hand, and not in --setup",
+                )
 
     async def directory_for_reader(self, row: JobRow, version: ImageId) -> ImageId:
         """Store a version of a job's shared directory without the ignored files."""

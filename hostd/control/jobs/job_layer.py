@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
 from hostd.agent.functions.function_spec import HOME
 from hostd.agent.functions.interpreter import NAMES
 from hostd.build.placing import account_blobs, owner_ids
+from hostd.build.projects import Reports
 from hostd.control.apps.registration import mount_points
 from hostd.control.jobs.job_program import check_program
 from hostd.control.objects.values import Uploads
@@ -23,6 +24,7 @@ from hostd.ids import Digest, ImageId
 from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT
 from hostd.model.jobs import NewJob, UnchangedFiles
 from hostd.runtime.oci.bundle import DEFAULT_PATH
+from hostd.shared.project_inputs import sent_form
 from hostd.store import Store
 
 _MTIME_NS_MAX = (2**32 - 1) * 10**9
@@ -41,6 +43,8 @@ class JobLayers:
     async def job_layers(self, image: ImageId, job: NewJob, owner: str) -> tuple[ImageId, ...]:
         """The layers of a job's root, top first.
 
+        A file that the image's build has changed or deleted is left out.
+
         Raises:
             NotFoundError: a file was not uploaded, or an unchanged one is not at hand.
         """
@@ -48,12 +52,15 @@ class JobLayers:
         if self.images.manifest(image).config.user:
             for blob in account_blobs(await asyncio.to_thread(self.images.tree, image)):
                 await self.fs.have_blob(blob)
+        tree = await asyncio.to_thread(self.images.tree, image)
+        replaced = await Reports(self.images, self.fs).replaced_in(tree)
+        source = [e for e in job.source if replaced.get(e.path) != sent_form(e.digest, e.target)]
         earlier = None
         unchanged: list[tuple[str, Node]] = []
         if job.unchanged is not None:
             earlier = await self._earlier_layer(image, job.directory, job.unchanged, owner)
             unchanged, paths = await asyncio.to_thread(
-                self._directories_with, job.unchanged, earlier, image
+                self._directories_with, job.unchanged, earlier, image, replaced
             )
             if lost := await self.uploads.nowhere(paths, "hash"):
                 raise _not_at_hand(
@@ -66,7 +73,7 @@ class JobLayers:
             nodes = list(zip(paths, self._nodes(image, job, own + entries, described), strict=True))
             return self.images.save_source(unchanged + nodes, base=image, earlier=earlier)
 
-        return await self.uploads.with_entries(job.source, make), image
+        return await self.uploads.with_entries(source, make), image
 
     async def check_program(self, image: ImageId, job: NewJob) -> None:
         """Raise NotFoundError if it is certain that a job will not find its command's program."""
@@ -84,7 +91,7 @@ class JobLayers:
         return layer
 
     def _directories_with(
-        self, files: UnchangedFiles, layer: ImageId, image: ImageId
+        self, files: UnchangedFiles, layer: ImageId, image: ImageId, replaced: Collection[str]
     ) -> tuple[list[tuple[str, Node]], dict[Digest, str]]:
         """Return implicit directories that hold the unchanged files, each before those inside it.
 
@@ -103,6 +110,8 @@ class JobLayers:
             taken = found.setdefault(real, directory(implicit=True)).children
             for name in names:
                 node = there.get(key := name.encode())
+                if node is None and f"{path}/{name}" in replaced:
+                    continue  # The earlier job has left it out too.
                 if node is None or not stat.S_ISREG(node.mode):
                     raise _not_at_hand(files, f"it has no file {path}/{name:.255}")
                 if node.digest is not None:

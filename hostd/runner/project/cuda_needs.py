@@ -9,8 +9,8 @@ import re
 from pathlib import Path
 from typing import Iterator
 
+from hostd.runner.project.other_builds import installed_records
 from hostd.runner.project.pytorch import PyTorch
-from hostd.runner.project.setup_command import installed_records
 from hostd.runner.project.step import Step
 
 _MISSING = re.compile(r"(lib(?:cudart|cublas|cusparse|cusolver|curand)\.so\.\d+) => not found")

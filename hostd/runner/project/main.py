@@ -29,7 +29,7 @@ from hostd.runner.project.checkout import Checkout
 from hostd.runner.project.compared_files import compared_files
 from hostd.runner.project.cuda_builds import CudaBuilds
 from hostd.runner.project.step import Step, StepError, say
-from hostd.shared.project_inputs import PROGRAMS_INPUT, facts_of
+from hostd.shared.project_inputs import PROGRAMS_INPUT, facts_of, kind_input
 
 _TOOLS = {
     "uv": python_tools.with_uv,
@@ -41,7 +41,8 @@ _TOOLS = {
 }
 _PROSE = re.compile(r"(?i).*\.(md|rst|ipynb)|(readme|licen[cs]e|authors|change|\.gitignore).*")
 _BUILD_SCRIPT = re.compile(r"setup|build|version|about|requirement|dependenc")
-_REWRITTEN_BY_TOOLS = re.compile(r"\.egg-info/|\.lock$|(^|/)build/|version\.py$|\.c(pp)?$")
+_NOT_FOR_JOBS = re.compile(r"\.egg-info(/|$)|\.lock$")
+"""An installation rewrites these with the paths and the indexes of the build."""
 
 
 def main() -> None:
@@ -52,61 +53,69 @@ def main() -> None:
         step = Step({"cuda_architectures": [], **order["plan"]}, Path(scratch))
         try:
             git_access.configure(order.get("known_hosts"))
-            inputs = _carry_out(step, order["git_tag"], has_facts=order.get("has_times", False))
+            has_facts = order.get("has_times", False)
+            inputs, replaced = _carry_out(step, order["git_tag"], has_facts=has_facts)
         except (StepError, OSError) as error:
             say(str(error))
             sys.exit(1)
     report = {
         "inputs": inputs,
+        "replaced": replaced,
         "variables": step.variables,
         "warnings": step.warnings,
+        "keeps_changes": True,
         "has_times": order.get("has_times", False),
     }
     Path(REPORT).parent.mkdir(exist_ok=True)
     Path(REPORT).write_text(json.dumps(report))
 
 
-def _carry_out(step: Step, git_tag: str, *, has_facts: bool) -> dict[str, str]:
-    """Return the digests of the files on which the result depends.
+def _carry_out(
+    step: Step, git_tag: str, *, has_facts: bool
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the report's ``inputs`` and its ``replaced``.
 
     Args:
         has_facts: the client understands inputs that are no paths, as all that send times do.
     """
     is_setup = step.plan["tool"] == "setup"
-    checkout = Checkout(Path(SOURCE), step.root, links_data=not is_setup)
+    earlier = json.loads(Path(REPORT).read_text()) if os.path.exists(REPORT) else {}
+    replaced = earlier.get("replaced", {})
+    checkout = Checkout(Path(SOURCE), step.root, replaced, links_data=not is_setup)
     step.directory.mkdir(parents=True, exist_ok=True)
     python_tools.configure(step)
     if step.plan["cuda_version"]:
         os.environ.setdefault("CONDA_OVERRIDE_CUDA", step.plan["cuda_version"])
     with _tagged_repository(step, git_tag), _compilers(step):
         inputs = _set_up(step, checkout) if is_setup else _install(step, checkout)
-    if changed := [
-        each for each in checkout.changed_files() if not _REWRITTEN_BY_TOOLS.search(each)
-    ]:
-        step.warnings.append(
-            f"the build has changed {', '.join(changed[:3])}, but your own copy takes its place;"
-            " change it on your machine, or list it in .hostdignore if the build makes it"
-        )
+    kept = [
+        path
+        for path in checkout.changed_paths()
+        if is_setup or not _NOT_FOR_JOBS.search(path) or str(step.root / path) in replaced
+    ]
+    # A later upload at one of these paths would hide what the step has put there.
+    made = [path for path in (*kept, *checkout.new_paths()) if ".egg-info" not in path]
     inputs = [path for path in inputs if ".egg-info" not in path]
-    facts = _facts(step, checkout, inputs) if has_facts else {}
-    checkout.remove()
+    facts = _facts(step, checkout, inputs, made) if has_facts else {}
+    replaced = checkout.remove(set(kept))
     step.export(**step.plan["variables"])
-    return {**{path: checkout.digest(path) for path in inputs}, **facts}
+    return {**{path: checkout.digest(path) for path in (*inputs, *made)}, **facts}, replaced
 
 
-def _facts(step: Step, checkout: Checkout, inputs: list[str]) -> dict[str, str]:
+def _facts(step: Step, checkout: Checkout, inputs: list[str], made: list[str]) -> dict[str, str]:
     """Return what the result may depend on besides the content of these files."""
     source = Path(SOURCE)
     entries = unopened_inputs.entries_of(source)
     read = [path for path in inputs if path in entries]
     further = [PROGRAMS_INPUT, *unopened_inputs.followed_links(source, entries, read)]
+    further += map(kind_input, made)
     if step.plan["tool"] == "setup":
         directory = os.path.relpath(step.directory, step.root)
         listed = set(checkout.listed_directories())
         further += unopened_inputs.named_paths(
             source, step.plan["command"], directory, read, listed
         )
-    return facts_of([*inputs, *further], entries)
+    return facts_of([*inputs, *made, *further], entries)
 
 
 def _install(step: Step, checkout: Checkout) -> list[str]:

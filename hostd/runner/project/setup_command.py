@@ -7,15 +7,13 @@ import re
 import shutil
 from pathlib import Path
 
-from hostd.runner.project import python_tools
-from hostd.runner.project.locks import normalized
+from hostd.runner.project import other_builds, python_tools
 from hostd.runner.project.python_tools import VENV
 from hostd.runner.project.step import Step
 
 _SUDO = 'sudo() { while [ "${1#-}" != "$1" ]; do shift; done; env "$@"; }'
-_UV_VENV = """uv() {{
-    if [ "$1" = venv ]; then shift; {make}; else command uv "$@"; fi
-}}"""
+_UV = 'uv() {{ {first}; command uv "$@"; }}'
+_UV_VENV = 'if [ "$1" = venv ]; then shift; {make}; return; fi; {first}'
 _KEEP_VENV = f"""name=.venv
         while [ $# -gt 0 ]; do
             case $1 in -p|--python|--prompt) shift;; -*) ;; *) name=$1;; esac
@@ -24,14 +22,10 @@ _KEEP_VENV = f"""name=.venv
         [ -e "$name" ] || ln -s {VENV} "$name"
         echo "hostd: $name is the environment in which the project is installed" >&2"""
 _NEW_VENV = 'command uv venv --system-site-packages "$@"'
-_OTHER_SOURCE = re.compile(r"\s(-[if]|--(extra-)?index(-url)?|--find-links|--torch-backend)[\s=]")
-_LIST_INSTALLED = """import glob, sys
-for place in sys.path:
-    print(*glob.glob(place + "/*.dist-info/RECORD"), sep="\\n")"""
 
 
 def run(step: Step) -> None:
-    """Run the step's command, and warn if it has left another build of a package in place."""
+    """Run the step's command, and keep the variables that it exports."""
     command = step.plan["command"]
     lines = ["set -e", *python_tools.pip_functions(step, command)]
     if shutil.which("sudo") is None:
@@ -39,12 +33,17 @@ def run(step: Step) -> None:
     venv = step.directory / ".venv"
     _link_venv(venv, command)
     makes_venv = re.search(r"\buv +venv\b", command) is not None
-    if re.search(r"(?:^|[;&|(\s])uv ", command):
-        lines += _prepare_uv(step, command, makes_venv=makes_venv)
+    first = other_builds.BEFORE_UV
+    uses_uv = re.search(r"(?:^|[;&|(\s])uv ", command) is not None
+    if uses_uv and (make := _prepare_uv(step, command, makes_venv=makes_venv)):
+        first = _UV_VENV.format(make=make, first=first)
+    if shutil.which("uv") is not None:
+        lines.append(_UV.format(first=first))
+        if not makes_venv:
+            lines.append('[ -z "${BASH-}" ] || export -f uv')
     os.environ.setdefault("DEBIAN_FRONTEND", "noninteractive")
-    wanted = _wanted_from_other_source(command)
-    before = _installations(step, wanted)
-    step.source("\n".join([*lines, command]), "the command")
+    with other_builds.replaceable(step):
+        step.source("\n".join([*lines, command]), "the command")
     # These may have got the very value that the step has by default.
     for name in re.findall(r"\bexport +(\w*CUDA\w*|MAX_JOBS)=", command):
         if name in os.environ:
@@ -52,11 +51,6 @@ def run(step: Step) -> None:
     if makes_venv and "VIRTUAL_ENV" not in os.environ and (venv / "pyvenv.cfg").exists():
         step.export(VIRTUAL_ENV=str(venv))
         step.put_on_path(str(venv))
-    if kept := sorted({name for name, _ in before & _installations(step, wanted)}):
-        step.warnings.append(
-            f"--setup has not replaced {', '.join(kept)}, which an earlier step had installed;"
-            " add --force-reinstall to its pip install to get the build from that source"
-        )
 
 
 def _link_venv(venv: Path, command: str) -> None:
@@ -75,8 +69,8 @@ def _link_venv(venv: Path, command: str) -> None:
         venv.symlink_to(VENV)
 
 
-def _prepare_uv(step: Step, command: str, *, makes_venv: bool) -> list[str]:
-    """Put uv into the image, and return the shell functions that the command needs."""
+def _prepare_uv(step: Step, command: str, *, makes_venv: bool) -> str:
+    """Put uv into the image, and return the lines that take the place of ``uv venv``, if any."""
     if shutil.which("uv") is None:
         step.keep_program(step.uv())
     if not (makes_venv or "VIRTUAL_ENV" in os.environ or "/bin/activate" in command):
@@ -84,35 +78,8 @@ def _prepare_uv(step: Step, command: str, *, makes_venv: bool) -> list[str]:
     if re.search(r"\buv +run .*--(only-|all-)?(group|extra)", command):
         os.environ.pop("UV_NO_SYNC", None)
     if not makes_venv:
-        return []
+        return ""
     if os.environ.get("VIRTUAL_ENV") == VENV:
-        return [_UV_VENV.format(make=_KEEP_VENV)]
+        return _KEEP_VENV
     os.environ.setdefault("UV_VENV_SEED", "1")  # Otherwise pip would install beside it.
-    return [] if "--system-site-packages" in command else [_UV_VENV.format(make=_NEW_VENV)]
-
-
-def _wanted_from_other_source(command: str) -> set[str]:
-    """Return the names in each ``pip install`` that says where its packages come from."""
-    names: set[str] = set()
-    for arguments in re.findall(r"\bpip3? +install( [^;&|\n]*)", command.replace("\\\n", " ")):
-        if _OTHER_SOURCE.search(arguments):
-            # With a local version, such as +cu126, the installer itself sees the difference.
-            words = [each.strip("\"'") for each in arguments.split() if "+" not in each]
-            names.update(normalized(re.split(r"[\[<>=!~]", each)[0]) for each in words)
-    return names
-
-
-def installed_records(step: Step) -> list[Path]:
-    """Return the ``RECORD`` of each package that the first Python on the PATH finds."""
-    listed = step.ask("python3", "-I", "-c", _LIST_INSTALLED) or ""
-    return [Path(line) for line in listed.splitlines() if line]
-
-
-def _installations(step: Step, names: set[str]) -> set[tuple[str, int]]:
-    """Return those of the packages that Python finds, each with the time of its installation."""
-    found: dict[str, int] = {}
-    for record in installed_records(step) if names else ():
-        name = normalized(record.parent.name.partition("-")[0])
-        if name in names:
-            found.setdefault(name, record.stat().st_ctime_ns)
-    return set(found.items())
+    return "" if "--system-site-packages" in command else _NEW_VENV

@@ -1420,6 +1420,7 @@ class ProcessStacks(TypedDict):
 
 class ProjectReport(TypedDict):
     inputs: dict[str, str]
+    replaced: dict[str, str]
     variables: dict[str, str]
     warnings: list[str]
 

@@ -306,6 +306,7 @@ class _Builder:
                 present = step.sources.digests(list(report["inputs"]), contents)
             if present == report["inputs"] or ("files" in sent and self._watcher.has_worked):
                 warn_of_report(report, self._warn)
+                step.sources.replaced = report["replaced"]
                 return image_id
             sent["identity"] = digest_of(sent["identity"], present)
         raise InvalidError(f"the files that {step.title} reads keep changing")

@@ -62,6 +62,8 @@ class Environment:
         """What was chosen and what was left out, for the user."""
         self.root = self._here
         """The directory whose files go along."""
+        self.sources: Sources | None = None
+        """What the steps of ``image`` get."""
         self._choices: list[Choice] = []
         if options.get("project"):
             self._find(script)
@@ -104,7 +106,7 @@ class Environment:
         if files is not None:
             top = f"{DIRECTORY}/"
             entries = {e.remote[len(top) :]: e for e in files.entries() if e.remote.startswith(top)}
-            sources = Sources(self.root, remote or DIRECTORY, entries)
+            sources = self.sources = Sources(self.root, remote or DIRECTORY, entries)
         if options.get("project"):
             steps, wanted = self._project_steps(sources)
         else:

@@ -24,6 +24,8 @@ class Sources:
 
     def __init__(self, root: str, remote: str, entries: dict[str, Entry]) -> None:
         self.root, self.remote, self.entries = root, remote, entries
+        self.replaced: dict[str, str] = {}
+        """That of the report of the latest step that this client has built or found."""
 
     def relative(self, path: str, start: str | None = None) -> str:
         """Return a local path as it is written from the root, or from another local directory."""

@@ -344,19 +344,6 @@ def test_ssh_needs_the_option_and_a_known_server(submit, ssh, tmp_path_factory):
 
 
 @pytest.mark.long
-def test_a_line_that_leaves_another_build_in_place_names_the_way_that_works(submit, tmp_path):
-    for build in ("default", "cu126"):
-        add_wheel(tmp_path / build, "labtools", files={"labtools.py": f"ORIGIN = {build!r}"})
-    line = "pip install labtools --no-index -f cu126"
-    files = {"requirements.txt": "--no-index\n-f ./default\nlabtools"}
-    said = submit("--project", "--setup", line, "true", files=files).stderr
-    way = re.search(r"warning: --setup has not replaced labtools.* add (\S+)", said)[1]
-    done = submit("--project", "--setup", f"{line} {way}", *ORIGIN)
-    assert done.stdout == "cu126\n"
-    assert "has not replaced" not in done.stderr
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("more", ["", "[tool.uv]\npackage = true"], ids=["pip", "uv"])
 def test_the_lines_for_a_venv_keep_the_project(submit, more):
     lines = ("uv venv", "source .venv/bin/activate && uv pip install six")

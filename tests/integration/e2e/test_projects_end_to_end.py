@@ -81,10 +81,8 @@ def test_setup_runs_again_only_when_a_file_that_it_has_read_changes(submit):
     assert submit(*words, files={"parts/2": "c"}).stdout.startswith("fast bc ")
 
 
-def test_a_setup_that_fails_or_edits_the_project_says_so(submit):
+def test_a_setup_that_fails_says_so(submit):
     assert "ended with status 3" in submit("--setup", "exit 3", "true", succeeds=False).stderr
-    said = submit("--setup", "echo b > settings", "true", files={"settings": "a"}).stderr
-    assert "warning: the build has changed settings" in said
 
 
 @pytest.mark.long
