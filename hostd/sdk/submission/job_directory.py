@@ -23,6 +23,7 @@ from hostd.sdk.submission.job_script import (
     converted_helper,
     is_below,
 )
+from hostd.sdk.submission.lfs_pointers import POINTER_BYTES, is_pointer, refuse_pointers
 from hostd.sdk.transfer.outer_links import announce_found, announce_path, repository_of
 from hostd.sdk.transfer.walk import Found, lies_in, walk
 from hostd.sdk.units import is_utf8, size
@@ -67,6 +68,7 @@ class JobFiles(LocalCopy):
         self._links: list[tuple[Found, str]] = []
         """Links to something in the directory, each with the path of its target."""
         self._converted: list[str] = []
+        self._pointers: list[str] = []
 
     def entries(self) -> list[Entry]:
         """All files, directories and links."""
@@ -84,7 +86,8 @@ class JobFiles(LocalCopy):
         """Take the current directory.
 
         Raises:
-            InvalidError: something in it cannot be read or named, or it has too many files.
+            InvalidError: something in it cannot be read or named, or is a pointer of Git LFS; or
+                it has too many files.
         """
         self._entries[DIRECTORY] = Entry(DIRECTORY, self.root, "dir", 0o755)
         self._rules = IgnoreRules(self.root, obeys_git=gitignore)
@@ -97,6 +100,7 @@ class JobFiles(LocalCopy):
                 f"{plain(os.path.normpath(str(error.filename)))} cannot be read: {error.strerror}",
                 hint=_LEAVE_OUT,
             ) from None
+        refuse_pointers(self.root, self._pointers)
         if self._converted:
             more = f" and {len(self._converted) - 1} more" if self._converted[1:] else ""
             self._warn(f"saved for Windows, sent as UTF-8 with LF: {self._converted[0]}{more}")
@@ -228,6 +232,8 @@ class JobFiles(LocalCopy):
         elif not (status.st_uid == _UID and mode & stat.S_IRUSR) and not os.access(path, os.R_OK):
             raise InvalidError(f"{plain(path)} cannot be read: Permission denied", hint=_LEAVE_OUT)
         else:
+            if status.st_size in POINTER_BYTES and is_pointer(path):
+                self._pointers.append(found.path)
             may_run = mode & 0o111 or path.endswith(READ_BY_SHELLS)
             is_small = status.st_size <= SCRIPT_BYTES_MAX
             data = converted_helper(path, path) if may_run and is_small else None

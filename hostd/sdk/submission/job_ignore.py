@@ -108,6 +108,15 @@ def tracked_by_git(directory: str) -> frozenset[str]:
     return _list_files(directory) or frozenset()
 
 
+def tracked_without_filter(directory: str) -> frozenset[str]:
+    """Return the tracked paths below a directory that a clone has just as they are stored.
+
+    Raises:
+        InvalidError: git fails, as in the repository of another user.
+    """
+    return _list_files(directory, "--", ":(attr:!filter)") or frozenset()
+
+
 def _list_files(directory: str, *options: str) -> frozenset[str] | None:
     """Return the answer of ``git ls-files``, or None without git or a repository."""
     import subprocess
