@@ -59,6 +59,11 @@ def may_be_checkpoint(path: bytes) -> bool:
     return not _TEXT.search(path) or bool(_OF_PROGRESS.search(path))
 
 
+def is_named_as_checkpoint(path: bytes) -> bool:
+    """Return whether a path says that its file is a checkpoint or a model, and no setting."""
+    return bool(_OF_MODELS.search(path)) and may_be_checkpoint(path) and not _TEXT.search(path)
+
+
 def has_checkpoint(layer: Node, *, since_ns: int = 0) -> bool:
     """Return whether a layer, or an update of one, has such a file from a time on."""
     return any(

@@ -158,7 +158,7 @@ def _sorted(
     if _is_below(path, places.output) or (is_inside and is_written):
         return Mend(None, _owned(node, places))
     if is_inside and code is None and not node.is_whiteout:
-        if path in places.as_code or _is_source(node, path, is_beside_code=is_beside_code):
+        if path in places.as_code or is_source(node, path, is_beside_code=is_beside_code):
             return Mend(_owned(node, places), None)
         if not node.is_dir:
             return Mend(None, _owned(node, places))
@@ -196,10 +196,11 @@ def _is_data_in_home(
     if was_submitted or path in places.as_code or (node.is_dir and not node.children):
         return False
     is_at_top = path.rpartition(b"/")[0] in (places.home, places.home + b"/.cache")
-    return is_at_top and not _is_source(node, path, is_beside_code=False)
+    return is_at_top and not is_source(node, path, is_beside_code=False)
 
 
-def _is_source(node: Node, path: bytes, *, is_beside_code: bool) -> bool:
+def is_source(node: Node, path: bytes, *, is_beside_code: bool) -> bool:
+    """Return whether a new file or directory looks like code, and not like a result."""
     if node.is_dir:
         return not _PACKAGE_MARKS.isdisjoint(node.children)
     if is_beside_code and path.endswith(_SETTINGS_SUFFIXES):

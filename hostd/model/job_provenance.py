@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hostd.model.base import EnvMap, Record, Reply
-from hostd.model.jobs import GitState, JobInput, JobState
+from hostd.model.jobs import GitState, ImageOptions, JobInput, JobState
 from hostd.model.sharing import Grant
 
 
@@ -75,6 +75,8 @@ class JobProvenance(Reply, frozen=True, kw_only=True):
     """The job, function or schedule that has submitted it; empty for a person."""
     shared_with: list[Grant] = []
     """The names of users, or ``*`` for all."""
+    image_options: list[ImageOptions] = []
+    """Only the job's owner gets them."""
 
 
 class Difference(Reply, frozen=True, kw_only=True):

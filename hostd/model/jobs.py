@@ -110,6 +110,30 @@ class Sweep(Record, frozen=True, kw_only=True):
     rows: Annotated[list[list[_Short]], Meta(min_length=1, max_length=10_000)]
 
 
+class ImageOptions(Record, frozen=True, kw_only=True, omit_defaults=True):
+    """The options that a user has given for a job's image. The client builds it again with them."""
+
+    image: str = ""
+    is_on_own_image: bool = False
+    """The base was no name or file, so new packages are added to the job's present image."""
+    project: bool = False
+    no_project: bool = False
+    gitignore: bool = False
+    python: str = ""
+    apt: tuple[str, ...] = ()
+    requirements: tuple[str, ...] = ()
+    extra: tuple[str, ...] = ()
+    pip: tuple[str, ...] = ()
+    setup: tuple[str, ...] = ()
+    build_ssh: bool = False
+    build_secret: tuple[str, ...] = ()
+    script: str | None = None
+    """The ``#HOSTD`` lines of this file add to them."""
+
+
+_AllImageOptions = Annotated[list[ImageOptions], Meta(max_length=1_000)]
+
+
 class NewJob(Record, frozen=True, kw_only=True):
     """Queue a command. Texts are those of the options of ``hostctl submit``."""
 
@@ -120,6 +144,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     image_id: str
     recipe: JobRecipe | None = None
     """The leader builds the image while the job is queued. Then ``image_id`` is empty."""
+    image_options: _AllImageOptions = []
+    """What has made the image. Each item is built on the result of the one before it."""
     source: list[SourceFile] = []
     """Files that lie over the image; they belong to the image's user."""
     times_ns: dict[str, int] = {}
@@ -332,6 +358,8 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_warm: bool = False
     score: str = ""
     """The metric that ranks its runs, as ``--score`` has given it."""
+    image_options: tuple[ImageOptions, ...] = ()
+    """As in ``NewJob``. Only the owner sees them, since a command may have a token."""
     lost_image: str = ""
     """The image that the job had before the lab lost it, and built the present one."""
     of_tasks: dict[int, TaskProgram] = {}
@@ -570,6 +598,8 @@ class JobUpdate(Record, frozen=True, kw_only=True):
     takes_workspace: Literal[True] | None = None
     """Give a job that runs in a workspace's environment that workspace's present files."""
     image_id: str | None = None
+    image_options: _AllImageOptions | None = None
+    """They come with ``image_id``, and count only if the job's owner sends them."""
     source: list[SourceFile] | None = None
     """The new code, in the place of all that came with the submission from its directory."""
     times_ns: dict[str, int] | None = None

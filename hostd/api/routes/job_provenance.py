@@ -51,6 +51,7 @@ from hostd.model.job_provenance import (
     TensorBoardJobs,
 )
 from hostd.model.jobs import JobDetails, JobList
+from hostd.shared.names import is_same_person
 from hostd.store import Store
 
 
@@ -85,7 +86,10 @@ async def show_provenance(
         attempt = await provenance.attempt_read_by(
             found, await requested_job(store, request, reader)
         )
-    return record_for(request, await provenance.of(found, attempt), found.row)
+    shown = record_for(request, await provenance.of(found, attempt), found.row)
+    if is_same_person(owner_of(request), found.row.owner):
+        return replace(shown, image_options=list(found.row.program.image_options))
+    return shown
 
 
 @route(

@@ -379,7 +379,7 @@ class Provenance:
         made = {e.image_id for e in copies if e.image_id != e.of_image_id}
         if made := made | (set(layers) - set(row.layers)):
             await self.jobs.copies.secure(images=made)
-        program = replace(command.program, ignored_by_git=())
+        program = replace(command.program, ignored_by_git=(), image_options=())
         return replace(command, layers=layers, program=program, copies=tuple(copies))
 
     def _copy(self, read: ReadRow, job_id: str, *, is_written: bool) -> VolumeCopy:

@@ -20,11 +20,10 @@ from hostd.control.jobs.jobs import (
     check_program,
     refuse_call,
 )
+from hostd.control.jobs.rewritten_files import RewrittenFiles
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
-from hostd.fs.versions.compare import changed_between
-from hostd.fs.versions.patching import view_of
 from hostd.ids import HostId, ImageId
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
@@ -37,12 +36,12 @@ from hostd.jobs.task_options import changed_fields, for_all_tasks, with_task
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob, given_fields
 from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.shared.names import is_same_person
 from hostd.shared.units import spell_duration, spell_limit
 from hostd.store import Store
 from hostd.store.work.job_actions import Revision
 from hostd.store.work.job_records import JobRow
 
-NAMED_MAX = 5
 WHILE_RUNNING = frozenset(("time_s", "more_time_s", "retries"))
 """The fields of ``JobUpdate`` that do not need a new container."""
 _OF_PROGRAM = frozenset(("command", "resume_args", "env", "image_id", "source", "takes_workspace"))
@@ -50,7 +49,7 @@ _OF_SIZE = frozenset(("cpu", "memory_mib", "gpu", "nodes", "hosts", "labels", "c
 
 
 def _given(wanted: JobUpdate) -> set[str]:
-    return set(given_fields(wanted)) - {"rerun"}
+    return set(given_fields(wanted)) - {"rerun", "image_options"}
 
 
 def changes_program(wanted: JobUpdate) -> bool:
@@ -158,8 +157,11 @@ class JobUpdates:
             if wanted.image_id is None:
                 await refuse_expired_image(self.store, found.title, revision.layers)
             revision = await self._with_code(row, revision, wanted)
-            if wanted.source is not None:
-                notes += await self._hidden_code(found, revision)
+            if wanted.source is not None or wanted.takes_workspace:
+                revision, more = await RewrittenFiles(
+                    self.store, self.jobs.images, self.jobs.job_layers.fs, self.jobs.copies
+                ).give_way(found, revision, is_rerun=wanted.rerun)
+                notes += more
             if found.position is not None and revision.layers != row.layers:
                 notes.append("all tasks of the array get this code and these packages")
             terms = revision.terms.of_task(found.position)
@@ -260,37 +262,13 @@ class JobUpdates:
             ignored = tuple(dict.fromkeys([*kept, *(wanted.ignored_by_git or ())]))
             program = replace(program, git=wanted.git, ignored_by_git=ignored)
         terms = replace(revision.terms, image_id=image)
+        if wanted.image_id is not None:
+            is_owner = is_same_person(revision.user, row.owner)
+            options = wanted.image_options if is_owner else None
+            program = replace(program, image_options=tuple(options or ()))
         if image != revision.layers[-1]:
             terms, program = replace(terms, recipe=""), replace(program, lost_image="")
         return replace(revision, layers=(code, *middle, image), terms=terms, program=program)
-
-    async def _hidden_code(self, found: Found, revision: Revision) -> list[str]:
-        """Name the new files that the job will not see, because it has written its own there."""
-        row, layers = found.row, self.jobs.job_layers
-        tasks = await self.store.jobs.tasks([row.id])
-        written = next(
-            (e.files for e in tasks if e.files and found.position in (None, e.position)), None
-        )
-        if written is None:
-            return []
-        await layers.fs.have_index(written)
-
-        def hidden() -> list[str]:
-            own, top = view_of(layers.images, written).tree, os.fsencode(row.program.directory)
-            return [
-                path[len(top) + 1 :].decode(errors="replace")
-                for path, _, new in changed_between(
-                    layers.images, row.layers[0], revision.layers[0]
-                )
-                if new is not None
-                and (theirs := own.lookup(path)) is not None
-                and (theirs.digest, theirs.inline) != (new.digest, new.inline)
-            ]
-
-        paths = await asyncio.to_thread(hidden)
-        named = ", ".join(paths[:NAMED_MAX]) + (" and more" if paths[NAMED_MAX:] else "")
-        note = f"the job keeps what it has written itself, in the place of your {named}"
-        return [note] if paths else []
 
     def _changed(self, found: Found, wanted: JobUpdate) -> JobRow:
         """Return the whole job with the new options, which are checked for each task."""

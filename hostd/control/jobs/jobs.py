@@ -319,6 +319,7 @@ class Jobs:
                 score=_checked_score(wanted.score or ""),
                 each=wanted.each,
                 git=wanted.git,
+                image_options=tuple(wanted.image_options),
                 ignored_by_git=tuple(wanted.ignored_by_git),
             ),
             layers=(),

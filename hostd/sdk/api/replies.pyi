@@ -859,6 +859,22 @@ class ImageInfo(TypedDict):
     used_by: list[str]
     architecture: str
 
+class ImageOptions(TypedDict):
+    image: NotRequired[str]
+    is_on_own_image: NotRequired[bool]
+    project: NotRequired[bool]
+    no_project: NotRequired[bool]
+    gitignore: NotRequired[bool]
+    python: NotRequired[str]
+    apt: NotRequired[list[str]]
+    requirements: NotRequired[list[str]]
+    extra: NotRequired[list[str]]
+    pip: NotRequired[list[str]]
+    setup: NotRequired[list[str]]
+    build_ssh: NotRequired[bool]
+    build_secret: NotRequired[list[str]]
+    script: NotRequired[str | None]
+
 class ImageReads(TypedDict):
     id: str
     function: str
@@ -1083,6 +1099,7 @@ class JobProvenance(TypedDict):
     inputs: list[JobInput]
     submitted_by: str
     shared_with: list[Grant]
+    image_options: list[ImageOptions]
 
 class JobRun(TypedDict):
     tasks: str

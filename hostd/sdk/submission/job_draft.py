@@ -47,7 +47,7 @@ class JobDraft:
         """What hostctl has chosen for the job's project."""
         if options["project"] and options["no_project"]:
             raise InvalidError("--project cannot be given with --no-project")
-        flags = _flags_of_table(options)
+        flags, given = _flags_of_table(options), options
         if not (options["no_project"] or options["no_files"]):
             options, of_table, self.notes = with_defaults(options, flags)
             places = {**places, **of_table}
@@ -59,6 +59,8 @@ class JobDraft:
         self.name: str = self.values["name"] or _default_name(words)
         self.image = job_image(options["image"], (), (), gitignore=options["gitignore"])
         environment = _environment(options, script, warn)
+        self.image_options = _image_options(given, options, script)
+        """With these, ``job rerun --code`` builds the image again."""
         self.directory = "/root" if options["no_files"] else DIRECTORY
         paths = [each.path for each in (*self.values["volume"], *self.values["host_dir"])]
         paths += [path_text(path).rstrip("/") for path in options.get("mounts", ())]
@@ -194,6 +196,19 @@ def _environment(
     from hostd.sdk.projects.environment import Environment
 
     return Environment(options, script, warn)
+
+
+def _image_options(
+    given: Mapping[str, Any], options: Mapping[str, Any], script: Script | None
+) -> list[dict[str, Any]]:
+    """Return the records of a job whose image depends on its files. ``given`` lacks the table."""
+    is_dockerfile = isinstance(options["image"], str) and os.path.isfile(options["image"])
+    depends = is_dockerfile or any(options[key] for key in (*KEYS, "no_project"))
+    if options["no_files"] or options["workspace"] or not depends:
+        return []
+    from hostd.sdk.submission.job_packages import recorded
+
+    return [recorded(given, script)]
 
 
 def _value(option: Option, typed: object, places: Mapping[str, str]) -> Any:

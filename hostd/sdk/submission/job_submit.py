@@ -142,6 +142,7 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
         or None,
         "time_text": options["time"] and options["time"].strip()[:64],
         "slurm": options.get("slurm"),
+        "image_options": job.image_options or None,
     }
     if job.variables:
         given["env"] = {**job.variables, **values["env"]}

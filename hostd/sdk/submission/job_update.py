@@ -19,8 +19,10 @@ if TYPE_CHECKING:
     from os import PathLike
 
     from hostd.sdk.client import Client
+    from hostd.sdk.image import Image
     from hostd.sdk.output import Observer
-    from hostd.sdk.submission.job_script import Warn
+    from hostd.sdk.submission.job_directory import JobFiles
+    from hostd.sdk.submission.job_script import Script, Warn
     from hostd.sdk.waiting import Steps
 
 
@@ -48,7 +50,7 @@ class JobChange(TypedDict, total=False):
     requirements: Sequence[PathLike[str] | str]
     command: Sequence[str] | str
     code: bool
-    """Bring the files of the current directory, in the place of the job's code."""
+    """Bring the files of the current directory, in the place of the job's code and packages."""
     gitignore: bool
     as_code: Sequence[str]
     """New paths in the workspace of ``hostctl job open`` that all tasks shall get."""
@@ -139,49 +141,72 @@ def update(
             body["command"] = in_subdirectory(
                 split_subdirectory(job["command"])[0], body["command"]
             )
-        body.update(_code(client, job, typed, observer, warn) if "code" in typed else {})
-        if "code" in typed and job["workspace"]:
-            body["takes_workspace"] = True
-        if typed.keys() & {"image", "pip", "requirements", "apt"}:
-            body["image_id"] = yield from _image(
-                client, job, typed, observer, warn, {**job, **body}
-            )
+        if typed.keys() & {"code", "image", "pip", "requirements", "apt"}:
+            body |= yield from _code_and_image(client, job, typed, observer, warn, {**job, **body})
     if rerun:
         yield from wait_while_stopping(client, ref, warn)
     # It is sent once: a repeated request would add the time of --time +1h again.
     return (yield from API(client, WAIT_S).steps(routes.update_job(ref, body=body)))
 
 
-def _image(
+def _code_and_image(
     client: Client,
     job: JobDetails,
     typed: Mapping[str, Any],
     observer: Observer,
     warn: Warn,
     changed: Mapping[str, Any],
-) -> Steps[str]:
+) -> Steps[dict[str, Any]]:
+    """Build the image and upload the code, and return the fields that name them."""
     from hostd.sdk.projects.building import build
     from hostd.sdk.projects.environment import Environment
+    from hostd.sdk.submission.job_packages import image_for, with_addition
     from hostd.sdk.work_needs import WorkNeeds
 
-    base = typed.get("image") or job["image_id"]
-    image = Environment({**typed, "image": base}, None, warn).image(base, None)
-    work = WorkNeeds("job", {key: changed.get(key) for key in ("gpu", "hosts", "labels", "cloud")})
-    return (yield from build(client, image, observer, warn, job["environment"], work=work))
+    def built(image: Image) -> Steps[str]:
+        work = WorkNeeds("job", {k: changed.get(k) for k in ("gpu", "hosts", "labels", "cloud")})
+        return build(client, image, observer, warn, job["environment"], work=work)
+
+    def added(options: Mapping[str, Any], base: str) -> Steps[str]:
+        return built(Environment({**options, "image": base}, None, warn).image(base, None))
+
+    origin = API(client).call(routes.show_provenance(job["id"]))
+    files, script = _code(job, typed, origin["mount_paths"], warn)
+    records: list[Mapping[str, Any]] = [*origin["image_options"]]
+    if not records or records[0].get("is_on_own_image"):
+        first = {**(records[0] if records else {"script": ""}), "is_on_own_image": False}
+        records[:1] = [{**first, "image": job["image_id"]}]
+    fields: dict[str, Any] = {}
+    if files and job["image_id"] and not (job["workspace"] or "image" in typed):
+        start, has_gpus = split_subdirectory(job["command"])[0], bool(changed["gpu"])
+        image = image_for(records[0], files, script, warn, start=start, has_gpus=has_gpus)
+        if image is not None or any(each.get("requirements") for each in records[1:]):
+            base = records[0].get("image") or job["image_id"]
+            fields["image_id"] = base if image is None else (yield from built(image))
+            for each in records[1:]:
+                fields["image_id"] = yield from added(each, fields["image_id"])
+    if typed.keys() & {"image", "pip", "requirements", "apt"}:
+        base = typed.get("image") or fields.get("image_id") or job["image_id"]
+        fields["image_id"] = yield from added(typed, base)
+        records = with_addition(records, typed)
+    if fields:
+        fields["image_options"] = records
+    if "code" in typed and job["workspace"]:
+        fields["takes_workspace"] = True
+    return fields | (_uploaded(client, files, observer, warn) if files else {})
 
 
 def _code(
-    client: Client, job: JobDetails, typed: Mapping[str, Any], observer: Observer, warn: Warn
-) -> dict[str, Any]:
-    """Upload the current directory, and return the fields that name it."""
+    job: JobDetails, typed: Mapping[str, Any], mount_paths: Sequence[str], warn: Warn
+) -> tuple[JobFiles | None, Script | None]:
+    """Return the files that ``--code`` sends, and the script of the job's command."""
     from hostd.sdk.submission.job_directory import DIRECTORY, SCRIPT_DIRECTORY, JobFiles
-    from hostd.sdk.submission.job_git import git_state
-    from hostd.sdk.submission.job_private import ignored_by_git
     from hostd.sdk.submission.job_script import SUFFIXES, find_script, script_position
-    from hostd.sdk.upload import Contents
 
+    if "code" not in typed:
+        return None, None
     if job["directory"] != DIRECTORY and job["workspace"]:
-        return {}  # Its code lies in the workspace.
+        return None, None  # Its code lies in the workspace.
     if job["directory"] != DIRECTORY:
         raise InvalidError(
             f"job {job['id']} came without the files of a directory, so --code has none to replace",
@@ -203,11 +228,20 @@ def _code(
         )
     if path.startswith(SCRIPT_DIRECTORY):
         warn(f"the job keeps its script {os.path.basename(path)}, which is not of its directory")
-    files, contents = JobFiles(_mount_paths(client, job["id"]), warn, root), Contents()
+    files = JobFiles(mount_paths, warn, root)
     files.add_directory(gitignore="gitignore" in typed)
     if script is not None:
         files.add_script(script, is_program=position == 0)
-    size_bytes = sum(files.sizes.values())
+    return files, script
+
+
+def _uploaded(client: Client, files: JobFiles, observer: Observer, warn: Warn) -> dict[str, Any]:
+    """Upload a job's new code, and return the fields that name it."""
+    from hostd.sdk.submission.job_git import git_state
+    from hostd.sdk.submission.job_private import ignored_by_git
+    from hostd.sdk.upload import Contents
+
+    contents, root, size_bytes = Contents(), files.root, sum(files.sizes.values())
     with contents.uploading(client, observer, size_bytes) as upload, contents.remembering(root):
         source = contents.describe(files.entries(), upload)
     fields: dict[str, Any] = {"source": source, "times_ns": files.times_ns}
@@ -215,10 +249,6 @@ def _code(
     if ignored := ignored_by_git(files, warn):
         fields["ignored_by_git"] = ignored
     return fields
-
-
-def _mount_paths(client: Client, job_id: str) -> list[str]:
-    return API(client).call(routes.show_provenance(job_id))["mount_paths"]
 
 
 def _request(typed: Mapping[str, Any]) -> dict[str, Any]:

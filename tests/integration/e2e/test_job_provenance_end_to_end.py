@@ -168,7 +168,7 @@ def test_a_rerun_with_new_code_keeps_the_checkpoint(lab, tmp_path):
 
     done = ada.run("job", "rerun", job.object_id, "--code", "--memory", "100M")
 
-    assert "in the place of your checkpoint" in done.stderr
+    assert "keeps its own results, in the place of your checkpoint" in done.stderr
     assert job.wait(120)["state"] == "succeeded"
     assert text_of(job, "result", tmp_path) == "7 checkpoint other.sh train.sh\n"
     assert [each["what"] for each in job.provenance()["changes"]] == [

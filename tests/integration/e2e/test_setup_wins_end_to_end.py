@@ -132,3 +132,48 @@ def test_a_later_setup_keeps_the_build_of_an_earlier_one_as_pip_does(submit, tmp
     lines = (f"--setup=pip install kit --no-index -f {each}" for each in ("cuda", "default"))
     left = "; find / -xdev -name hostd-setup.pth; env | grep EARLIER; true"
     assert submit(*lines, "sh", "-c", f"python -c '{BUILD[2]}'{left}").stdout == "cuda 2.0+cuda\n"
+
+
+# --- reruns ---------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def rerun(hostctl):
+    def run(name, *words, **more):
+        """Return the last line of the new attempt."""
+        hostctl("job", "rerun", name, "--code", *words, **more)
+        return hostctl("attach", name).stdout.splitlines()[-1]
+
+    return run
+
+
+def test_a_rerun_gets_the_edited_config_and_keeps_the_checkpoint(submit, rerun):
+    names = "config.json other.json model.pt"
+    script = f"echo $(cat {names}); for each in {names}; do echo job > $each; done"
+    files = {"run.sh": script, **dict.fromkeys(names.split(), "first\n")}
+    submit("--name", "rewrites", "run.sh", files=files)
+    edited = {"config.json": "edited\n", "model.pt": "fetched\n"}
+    assert rerun("rewrites", files=edited) == "edited job job"
+
+
+def test_a_rerun_installs_the_changed_requirements_and_keeps_the_other_options(
+    submit, rerun, tmp_path
+):
+    for version in ("1.0", "2.0"):
+        add_build(tmp_path / "wheels", version)
+    code = "import kit, os; print(kit.BUILD, os.environ['MODE'], open('/stamp').read().strip())"
+    files = {"requirements.txt": "--no-index\n-f ./wheels\nkit==1.0", "run.py": code}
+    setup = "export MODE=fast; cat /proc/sys/kernel/random/uuid > /stamp"
+    first = submit("--name", "pins", "--project", "--setup", setup, "run.py", files=files).stdout
+    assert first.startswith("wheels 1.0 fast ")
+
+    assert rerun("pins", files={"run.py": f"{code}  # edited"}) == first.strip()
+    changed = {"requirements.txt": "--no-index\n-f ./wheels\nkit==2.0"}
+    assert rerun("pins", files=changed).startswith("wheels 2.0 fast ")
+
+
+def test_a_rerun_reads_the_lines_of_the_script_again(submit, rerun):
+    script = "#HOSTD --setup 'echo {} >> /built'\necho $(cat /built)\n"
+    words = ("--name", "lines", "--setup", "echo typed >> /built", "run.sh")
+    assert submit(*words, files={"run.sh": script.format("old")}).stdout == "old typed\n"
+    assert rerun("lines", files={"run.sh": script.format("new")}) == "new typed"
