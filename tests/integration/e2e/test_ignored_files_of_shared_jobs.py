@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.errors import NotFoundError
+from hostd.errors import NotFoundError, PermissionDeniedError
 from tests.daemon_process import free_port
 from tests.support.job_users import User
 from tests.support.projects import write_files
@@ -134,3 +134,13 @@ def test_a_reader_cannot_replay_a_job_whose_image_has_them(users):
     job = shared_job(ada, 5, "--image", "Dockerfile")
     (ada.directory / "Dockerfile").unlink()
     assert "its image has a file that git ignores" in bo.run("job", "replay", job, status=4).stderr
+
+
+@pytest.mark.long
+def test_a_reader_gets_no_secret_through_a_setup(users):
+    ada, bo = users
+    job = shared_job(ada, 6, "--setup", "echo MORE=MARK >> .env")
+    assert "MARK" in str(ada.job(job).provenance()["image_options"])
+    assert bo.job(job).provenance()["image_options"] == []
+    with pytest.raises(PermissionDeniedError, match="its image has a file that git ignores"):
+        bo.job(job).replay()
