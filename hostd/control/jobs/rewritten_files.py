@@ -84,9 +84,7 @@ class RewrittenFiles:
         before, after = ([tree_with_pieces(self.images, e) for e in each] for each in (old, new))
         # A workspace may have one layer more than before, so they are paired from the image up.
         pairs = zip_longest(*([e.lookup(top) for e in reversed(each)] for each in (before, after)))
-        paths = {
-            e.path for pair in pairs if pair[0] is not pair[1] for e in changed_files(*pair, top)
-        }
+        paths = {e.path for a, b in pairs if a is not b for e in changed_files(a, b, top)}
         edits = {}
         for path in paths:
             was, node = (
