@@ -1,5 +1,6 @@
 """A job has what its ``--setup`` has built or installed, and a rerun has what was sent last."""
 
+import json
 import subprocess
 import zipfile
 
@@ -172,8 +173,11 @@ def test_a_rerun_installs_the_changed_requirements_and_keeps_the_other_options(
     assert rerun("pins", files=changed).startswith("wheels 2.0 fast ")
 
 
-def test_a_rerun_reads_the_lines_of_the_script_again(submit, rerun):
+def test_a_rerun_reads_the_lines_of_the_script_again(submit, hostctl, rerun):
     script = "#HOSTD --setup 'echo {} >> /built'\necho $(cat /built)\n"
     words = ("--name", "lines", "--setup", "echo typed >> /built", "run.sh")
     assert submit(*words, files={"run.sh": script.format("old")}).stdout == "old typed\n"
     assert rerun("lines", files={"run.sh": script.format("new")}) == "new typed"
+
+    image = json.loads(hostctl("--json", "job", "show", "lines").stdout)["image_id"]
+    assert rerun("lines", "--image", image, files={"run.sh": script.format("next")}) == "new typed"
