@@ -32,6 +32,8 @@ class ServedModelInfo(Reply, frozen=True, kw_only=True):
 
     id: str
     """What requests name as their ``model``."""
+    adapters: list[str] = []
+    """The further names of LoRA adapters for which the same engine answers."""
     environment: str
     url: str
     """The base URL for OpenAI's clients; empty if this host serves no web endpoints."""

@@ -6,11 +6,13 @@ Each leaves the path of what it has made in ``$HOSTD_OUTPUT``, and does nothing 
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -18,10 +20,13 @@ from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from hostd.errors import Error, InvalidError
-from hostd.sdk.serving.files import wanted_files
+from hostd.sdk.serving import adapters
+from hostd.sdk.serving.files import is_needless, shards_of, wanted_files
 
 WEIGHTS, SOURCE, CONVERTER = "/weights", "/source", "/opt/llama.cpp"
 """The model's own volume, a volume that is read, and llama.cpp's source in its image."""
+BASE = "/base"
+"""The volume of an adapter's base model, which the adapter's conversion reads."""
 RESULT = "weights-path"
 COMPLETE = ".complete"
 DOWNLOADS_AT_ONCE = 8
@@ -90,6 +95,28 @@ def from_job(job_id: str, path: str, name: str) -> str:
     return str(PurePosixPath(name, path))
 
 
+def from_volume(name: str, *paths: str) -> str:
+    """Copy directories or GGUF files of ``SOURCE``. They keep their paths below ``name``."""
+
+    def fill(directory: Path) -> None:
+        for path in paths:
+            for file in _model_files(Path(SOURCE, path)):
+                target = directory / file.relative_to(SOURCE)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copyfile(file, target)
+
+    return _fill_once(name, fill)
+
+
+def _model_files(model: Path) -> list[Path]:
+    if not model.is_dir():
+        return [model.parent / each for each in shards_of(model.name, os.listdir(model.parent))]
+    files = [each for each in model.rglob("*") if each.is_file()]
+    if not any(model.glob("*config.json")):  # It is a directory of GGUF files.
+        return files
+    return [each for each in files if not is_needless(str(each.relative_to(model)))]
+
+
 def _has_dense_layers(model: Path) -> bool:
     """Return whether a directory of sentence-transformers, or a GGUF file, has projections."""
     if model.is_dir():
@@ -117,9 +144,49 @@ def to_gguf(source: str, name: str, number_type: str) -> str:
     return name
 
 
+def _chat_template(folder: Path) -> str:
+    """Return the template that was saved with a tokenizer, or an empty text."""
+    if (folder / adapters.TEMPLATE).exists():
+        return (folder / adapters.TEMPLATE).read_text(encoding="utf-8")
+    if not (settings := folder / "tokenizer_config.json").exists():
+        return ""
+    template = json.loads(settings.read_bytes()).get("chat_template") or ""
+    if isinstance(template, list):
+        template = {each["name"]: each["template"] for each in template}.get("default", "")
+    return str(template)
+
+
+def adapter_to_gguf(source: str, name: str, base: str = "") -> str:
+    """Convert an adapter of PEFT with llama.cpp's own converter, and keep its chat template.
+
+    Without the base model's directory, the converter reads that model's settings from the hub.
+    """
+    folder = Path(source)
+    config = adapters.for_llama_cpp(adapters.read_config((folder / adapters.CONFIG).read_bytes()))
+
+    def fill(directory: Path) -> None:
+        with tempfile.TemporaryDirectory() as staged:
+            Path(staged, adapters.CONFIG).write_text(json.dumps(config))
+            for each in adapters.WEIGHT_FILES:
+                Path(staged, each).symlink_to(folder / each)
+            made = Path(staged, adapters.CONVERTED)
+            words = [f"{CONVERTER}/convert_lora_to_gguf.py", staged, "--outfile", str(made)]
+            words += ["--base", base] if base else []
+            if subprocess.run([sys.executable, *words], check=False).returncode:
+                text = "llama.cpp cannot convert this adapter; its reason stands above"
+                raise InvalidError(text, hint=adapters.MERGE)
+            directory.mkdir(exist_ok=True)
+            shutil.copyfile(made, directory / adapters.CONVERTED)
+        if template := _chat_template(folder):
+            (directory / adapters.TEMPLATE).write_text(template, encoding="utf-8")
+
+    return _fill_once(name, fill)
+
+
 def main() -> None:
     """Run the step that the command line names."""
-    steps: dict[str, Callable[..., str]] = {e.__name__: e for e in (from_hub, from_job, to_gguf)}
+    known = (from_hub, from_job, from_volume, to_gguf, adapter_to_gguf)
+    steps: dict[str, Callable[..., str]] = {each.__name__: each for each in known}
     try:
         path = steps[sys.argv[1]](*sys.argv[2:])
     except Error as error:

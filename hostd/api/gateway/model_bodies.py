@@ -67,6 +67,11 @@ async def read_limited(content: aiohttp.StreamReader) -> bytes | None:
     return bytes(body)
 
 
+def with_model(body: bytes, model: str) -> bytes:
+    """Return a body that ``prepared`` has accepted, with this value in its field ``model``."""
+    return msgspec.json.encode({**msgspec.json.decode(body, type=_Fields), "model": model})
+
+
 def prepared(body: bytes, route: str) -> tuple[str | None, bytes, bool]:
     """Return the model, the body for the engine, and whether only the gate wants the counts."""
     try:

@@ -27,10 +27,12 @@ from hostd.api.gateway.model_bodies import (
     prepared,
     read_limited,
     whole_body,
+    with_model,
 )
 from hostd.api.gateway.model_conversations import conversation_of
 from hostd.api.gateway.model_refusals import RefusedError, as_json, too_many, unanswered
 from hostd.api.gateway.model_routes import (
+    FOR_RENAMED_ADAPTERS,
     INFERENCE,
     RESPONSES,
     engine_route,
@@ -49,7 +51,7 @@ from hostd.api.gateway.web_leader import (
 )
 from hostd.api.gateway.web_relay import relayed_from
 from hostd.control.access.identities import Identities
-from hostd.control.apps.served_models import ServedModels
+from hostd.control.apps.served_models import ServedModels, adapters_of
 from hostd.control.usage.model_usage import ModelUsage
 from hostd.errors import AuthError, Error, NotFoundError, ResourceExhaustedError
 from hostd.functions.endpoints import Endpoint
@@ -97,6 +99,8 @@ class _Wanted(msgspec.Struct, frozen=True):
 class _Found(msgspec.Struct, frozen=True, tag="found"):
     model: str
     reference: FunctionId
+    renamed: str = ""
+    """What the engine must get as ``model``, if the request's own value would miss the adapter."""
 
 
 class _Engine(msgspec.Struct, frozen=True):
@@ -198,13 +202,20 @@ class ModelGate:
             endpoint = self._find(wanted.environment, model)
         except RefusedError as refusal:
             return refusal.answered()
-        return _Found(model, endpoint.reference)
+        adapters = adapters_of(endpoint)
+        adapter = adapters.get(model, "")
+        is_renamed = any(own == adapter and name != own for name, own in adapters.items())
+        if is_renamed and wanted.route not in FOR_RENAMED_ADAPTERS:
+            text = f"the engine would not apply the adapter {model!r:.200} at {wanted.route}"
+            return RefusedError(400, "invalid_request", text).answered()
+        return _Found(model, endpoint.reference, "" if adapter == wanted.model else adapter)
 
     async def _engines(self, wanted: _Wanted) -> list[_Engine]:
         """Return the running engines of a model, or of all models of an environment."""
+        models = self.models.all() if wanted.model is None else self.models.by_name()
         return [
             _Engine(name, container.id)
-            for (place, name), endpoint in self.models.all().items()
+            for (place, name), endpoint in models.items()
             if place == wanted.environment and wanted.model in (None, name)
             for container in endpoint.pool.containers.values()
             if container.is_ready
@@ -217,7 +228,7 @@ class ModelGate:
         return "" if identity is None else identity.name
 
     def _find(self, environment: str, name: str) -> Endpoint:
-        models = self.models.all()
+        models = self.models.by_name()
         if (endpoint := models.get((environment, name))) is None:
             known = ", ".join(sorted(each for place, each in models if place == environment))
             text = f"no model {name!r:.200} is served here; there are: {known or 'none'}"
@@ -233,15 +244,15 @@ class ModelGate:
         return names[0]
 
     def _list(self, environment: str, name: str) -> Answered:
-        def described(endpoint: Endpoint) -> dict[str, object]:
+        def described(model: str, endpoint: Endpoint) -> dict[str, object]:
             info = self.models.info(endpoint, origin="")
             created = info.created_at_us // 1_000_000
-            return {"id": info.id, "object": "model", "created": created, "owned_by": info.owner}
+            return {"id": model, "object": "model", "created": created, "owned_by": info.owner}
 
         if name:
-            return as_json(described(self._find(environment, name)))
-        models = sorted(self.models.all().items())
-        data = [described(each) for (place, _), each in models if place == environment]
+            return as_json(described(name, self._find(environment, name)))
+        models = sorted(self.models.by_name().items())
+        data = [described(model, each) for (place, model), each in models if place == environment]
         return as_json({"object": "list", "data": data})
 
     async def _infer(
@@ -380,14 +391,14 @@ class ModelGate:
             found = await self.leader.ask(self._choosing, wanted)
             if isinstance(found, Answered):
                 return found
-            model = found.model
+            model, body = found.model, sending.body
+            if found.renamed and body is not None:
+                body = with_model(body, found.renamed)
             exchange = Exchange(
                 client, found.reference, session=sending.session, asker=sending.asker
             )
             try:
-                answer = await exchange.request(
-                    method, route + sending.query, headers, sending.body
-                )
+                answer = await exchange.request(method, route + sending.query, headers, body)
             except BaseException as error:
                 exchange.end("the request was given up")
                 if isinstance(error, LeaderLostError) and leaders < LEADERS_MAX:

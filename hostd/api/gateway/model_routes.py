@@ -20,6 +20,12 @@ INFERENCE: Final = (
     *ROUTES_BESIDE_V1,
 )
 """None of these changes an engine's state, so a request may also be sent twice."""
+FOR_RENAMED_ADAPTERS: Final = (
+    *COMPLETIONS,
+    *("/v1/embeddings", "/v1/messages", "/v1/messages/count_tokens"),
+    *("/tokenize", "/detokenize", TOKENIZER_INFO),
+)
+"""On any other route SGLang ignores the adapter in a model's name, and its base model answers."""
 RESPONSES: Final = "/v1/responses/"
 _READING: Final = re.compile(
     rf"{TOKENIZER_INFO}|{RESPONSES}[\w-]{{1,200}}(/input_items)?", re.ASCII

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 BASE = "/api/v1/models"
 COLUMNS: Columns = (
-    ("MODEL", lambda item: item["id"]),
+    ("MODEL", lambda item: ", ".join([item["id"], *item["adapters"]])),
     ("STATE", lambda item: item["state"]),
     ("ENGINE", lambda item: item["engine"] or "-"),
     ("OWNER", lambda item: item["owner"] or "-"),
@@ -44,6 +44,11 @@ def command() -> None:
 @click.argument("source", metavar="hf:ORG/NAME|volume:NAME/PATH|job:ID/PATH")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[-- ARGUMENT...]")
 @click.option("--name", help="What requests name as their model; default: the source's name.")
+@click.option(
+    "--base",
+    metavar="SOURCE|none",
+    help="The model under a LoRA adapter; default: the one on the hub that the adapter names.",
+)
 @click.option(
     "--engine",
     type=click.Choice(["vllm", "llama.cpp", "command"]),
@@ -94,13 +99,16 @@ def serve(settings: Settings, /, source: str, environment: str | None, **given: 
     """
     from dataclasses import replace
 
+    from hostd.cli.model import adapters
     from hostd.cli.model.model_sources import Preparer, parse_source
     from hostd.cli.progress import progress
     from hostd.sdk.secrets import Secret
     from hostd.sdk.serving import model_app
     from hostd.sdk.submission import job_options
 
-    origin = parse_source(source)
+    origin, base = parse_source(source), given["base"]
+    if base not in (None, adapters.NO_BASE):
+        parse_source(base)
     if given["engine"] == model_app.OWN and not given["arguments"]:
         raise InvalidError("--engine command needs a command", hint="write it after --")
     gpu = _gpus(settings, given["gpus"], given["engine"])
@@ -124,7 +132,7 @@ def serve(settings: Settings, /, source: str, environment: str | None, **given: 
         max_containers=given["max_containers"],
     )
     model_app.model_app(serving, None)  # A wrong option must not show only after the download.
-    _check_free(settings, serving.name, environment)
+    _check_free(settings, serving, environment)
     resources = {key: given[key] for key in ("cpu", "memory")}
     resources |= {"gpus": gpu, "host": list(given["hosts"]), "environment": environment}
     _check_room(settings, serving.name, resources)
@@ -132,11 +140,19 @@ def serve(settings: Settings, /, source: str, environment: str | None, **given: 
     secrets = [Secret.from_name(each) for each in job_options.secrets(given["secret"])]
     preparer = Preparer(settings, serving.name, environment, secrets)
     weights = preparer.weights_of(origin, given["include"])
+    adapter = adapters.adapter_to_serve(preparer, serving, weights, base)
+    if adapter is not None:
+        base = base or adapter.base()
+        print_notes(settings, [f"this is a LoRA adapter, and its base model is {base}"])
+        weights = adapters.base_weights(preparer, base)
+        serving = replace(serving, source=f"{source} on {base}")
     is_gguf = any(name.endswith(".gguf") for name, _, _ in preparer.files_of(weights))
-    if is_gguf and given["engine"] is None:
+    if (is_gguf or (adapter and adapter.config is None)) and given["engine"] is None:
         serving, note = _for_drivers(settings, replace(serving, engine=model_app.LLAMA_CPP))
     print_notes(settings, [note] if note else [])
-    if serving.engine == model_app.LLAMA_CPP:
+    if adapter is not None:
+        weights = adapters.with_adapter(preparer, serving, weights, adapter, given["gguf_type"])
+    elif serving.engine == model_app.LLAMA_CPP:
         weights = preparer.as_gguf(weights, given["gguf_type"])
     app = model_app.model_app(serving, weights)
     with (shown := progress(settings)).shown():
@@ -186,19 +202,28 @@ def _models(settings: Settings, environment: str | None) -> dict[str, Item]:
 
 
 def _find(settings: Settings, name: str, environment: str | None) -> Item:
-    if (found := _models(settings, environment).get(name.removeprefix("hf:"))) is None:
-        raise NotFoundError(f"no model {plain(name)} is served", hint="hostctl model list")
-    return found
+    models = _models(settings, environment)
+    if (found := models.get(name.removeprefix("hf:"))) is not None:
+        return found
+    for model in models.values():
+        if name in model["adapters"]:
+            text = f"{plain(name)} is an adapter in the engine of {plain(model['id'])}"
+            raise InvalidError(text, hint="name that model")
+    raise NotFoundError(f"no model {plain(name)} is served", hint="hostctl model list")
 
 
-def _check_free(settings: Settings, name: str, environment: str | None) -> None:
+def _check_free(settings: Settings, serving: Serving, environment: str | None) -> None:
     """Refuse a name that another app has, since requests would go on reaching that one."""
-    from hostd.sdk.serving.model_app import stored_name
+    from hostd.sdk.serving.model_app import served_adapters, stored_name
 
-    if (found := _models(settings, environment).get(name)) is not None:
-        app = settings.request("GET", f"/api/v1/apps/{found['app_id']}")
-        if app["name"] != stored_name(name):
-            raise ConflictError(f"app {app['name']} serves {name}", hint="choose another --name")
+    wanted = {serving.name, *served_adapters(serving)}
+    for model in _models(settings, environment).values():
+        if not (taken := wanted & {model["id"], *model["adapters"]}):
+            continue
+        app = settings.request("GET", f"/api/v1/apps/{model['app_id']}")
+        if app["name"] != stored_name(serving.name):
+            hint = f"choose another {'--name' if serving.name in taken else 'name for the adapter'}"
+            raise ConflictError(f"app {app['name']} serves {', '.join(sorted(taken))}", hint=hint)
 
 
 def _check_room(settings: Settings, name: str, resources: dict[str, Any]) -> None:
@@ -226,6 +251,7 @@ def _print(settings: Settings, model: Item) -> None:
     url = model["url"] or "none: the admin has turned web.listen off"
     lines: Sequence[tuple[str, object]] = [
         ("model", model["id"]),
+        *(("adapter", each) for each in model["adapters"]),
         ("base URL", url),
         *((key, model[key]) for key in ("engine", "source", "state")),
         ("volume version", model.get("volume_version") or "-"),

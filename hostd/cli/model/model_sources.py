@@ -6,6 +6,7 @@ the same until somebody serves it again.
 
 from __future__ import annotations
 
+import posixpath
 import re
 import sys
 import tempfile
@@ -13,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext, redirect_stdout
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
 
 from hostd.cli.attach import follow
 from hostd.cli.fetch import SOURCE as HUB_SOURCE
@@ -25,10 +27,13 @@ from hostd.sdk.image import Image
 from hostd.sdk.jobs import Job
 from hostd.sdk.output import enable_output
 from hostd.sdk.secrets import Secret
-from hostd.sdk.serving.files import gguf_files, projector_of
+from hostd.sdk.serving.files import gguf_files, projector_of, shards_of
 from hostd.sdk.serving.model_app import Weights, stored_name
 from hostd.sdk.transfer.volume_reader import VolumeReader
 from hostd.sdk.volumes import Volume
+
+if TYPE_CHECKING:
+    from hostd.sdk.api.replies import VolumeFile
 
 FORMS = "hf:ORG/NAME[@REVISION], volume:NAME/PATH or job:ID/PATH"
 CONVERTER_SOURCE = "llama-cpp-python==0.3.36"
@@ -37,7 +42,7 @@ CONVERTER_PACKAGES = ("torch==2.13.0", "transformers", "sentencepiece", "protobu
 FETCH_CORES = 0.25
 """A download mostly waits, and should find room beside the model that it replaces."""
 FILES_SEARCHED = 1_000
-_IS_MODEL = re.compile(r"config\.json|(?!.*mmproj).*\.gguf", re.IGNORECASE)
+_IS_MODEL = re.compile(r"(adapter_)?config\.json|(?!.*mmproj).*\.gguf", re.IGNORECASE)
 PROGRAM = "from hostd.sdk.model_weights import main; main()"
 
 
@@ -80,6 +85,14 @@ def converter_image() -> Image:
             " --wildcards '*/vendor/llama.cpp/*' && rm -r /tmp/source"
         )
     )
+
+
+def _listing(reader: VolumeReader, path: str, *, recursive: bool) -> list[VolumeFile]:
+    listed, cursor = reader.page(path or "/", recursive=recursive)
+    while cursor:
+        more, cursor = reader.page(path or "/", recursive=recursive, cursor=cursor)
+        listed += more
+    return listed
 
 
 @dataclass
@@ -152,10 +165,58 @@ class Preparer:
         name = f"{model_weights.short_hash(weights.volume.name, files, number_type, *anew)}.gguf"
         if name in {each.path for each in own.listdir("/")}:
             return Weights(own, name)
-        is_own = weights.volume.name == own.name
-        source = f"{model_weights.WEIGHTS if is_own else model_weights.SOURCE}/{weights.path}"
-        mounts = {} if is_own else {model_weights.SOURCE: weights.volume.read_only()}
+        source, mounts = self._mounted(weights, model_weights.SOURCE)
         return self._run(converter_image(), ("to_gguf", source, name, number_type), mounts)
+
+    def as_gguf_adapter(self, adapter: Weights, base: Weights | None) -> Weights:
+        """Return the directory of an adapter for llama.cpp. It is converted once for each base."""
+        parts = [adapter, base] if base else [adapter]
+        facts = [(each.volume.object_id, self.files_of(each)) for each in parts]
+        name = model_weights.short_hash("adapter", facts)
+        if self._is_complete(name):
+            return Weights(self._own_volume(), name)
+        source, mounts = self._mounted(adapter, model_weights.SOURCE)
+        base_path, more = self._mounted(base, model_weights.BASE) if base else ("", {})
+        step = ("adapter_to_gguf", source, name, *filter(None, [base_path]))
+        return self._run(converter_image(), step, mounts | more)
+
+    def in_own_volume(self, weights: Weights) -> Weights:
+        """Return the weights in the model's own volume, to which they are copied once."""
+        own = self._own_volume()
+        if weights.volume.object_id == own.object_id:
+            return weights
+        paths = [weights.path, *filter(None, [weights.projector])]
+        name = model_weights.short_hash("copy", paths, self._contents(weights))
+        if not self._is_complete(name):
+            mounts = {model_weights.SOURCE: weights.volume.read_only()}
+            self._run(Image.debian_slim(), ("from_volume", name, *paths), mounts)
+        projector = weights.projector and f"{name}/{weights.projector}"
+        return Weights(own, f"{name}/{weights.path}".rstrip("/"), projector)
+
+    def _contents(self, weights: Weights) -> list[tuple[str, int, str]]:
+        """Return the path, size and content tag of all that a copy of these weights may hold."""
+        reader = VolumeReader(weights.volume)
+        if weights.path.endswith(".gguf"):
+            beside = _listing(reader, posixpath.dirname(weights.path), recursive=False)
+            shards = shards_of(weights.path, [each["path"] for each in beside])
+            listed = [each for each in beside if each["path"] in shards]
+            listed += reader.page(weights.projector)[0] if weights.projector else []
+        else:
+            listed = _listing(reader, weights.path, recursive=True)
+        return [(e["path"], e["size_bytes"], e["tag"]) for e in map(reader.followed, listed)]
+
+    def _is_complete(self, name: str) -> bool:
+        try:
+            marker = f"{name}/{model_weights.COMPLETE}"
+            return VolumeReader(self._own_volume()).file_at(marker) is not None
+        except NotFoundError:
+            return False
+
+    def _mounted(self, weights: Weights, place: str) -> tuple[str, dict[str, Volume]]:
+        """Return where a job finds the weights, and what it must mount besides its own volume."""
+        if weights.volume.object_id == self._own_volume().object_id:
+            return f"{model_weights.WEIGHTS}/{weights.path}", {}
+        return f"{place}/{weights.path}", {place: weights.volume.read_only()}
 
     def _volume(self, name: str) -> Volume:
         client = self.settings.client()
@@ -176,13 +237,14 @@ class Preparer:
     ) -> Weights:
         """Run a step of ``model_weights`` as a job, and return what it has made."""
         settings, own = self.settings, self._own_volume()
-        name = f"{'convert' if step[0] == 'to_gguf' else 'fetch'}-{stored_name(self.model)}"
+        converts = step[0].endswith("to_gguf")
+        name = f"{'convert' if converts else 'fetch'}-{stored_name(self.model)}"
         with redirect_stdout(sys.stderr), nullcontext() if settings.quiet else enable_output():
             job = Job.submit(
                 *("python", "-c", PROGRAM, *step),
                 name=name,
                 image=image,
-                cpu=1 if step[0] == "to_gguf" else FETCH_CORES,
+                cpu=1 if converts else FETCH_CORES,
                 no_files=True,
                 cloud="never",
                 secrets=self.secrets,

@@ -1639,6 +1639,7 @@ class SecretInfo(TypedDict):
 
 class ServedModelInfo(TypedDict):
     id: str
+    adapters: list[str]
     environment: str
     url: str
     hint: str

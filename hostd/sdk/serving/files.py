@@ -15,6 +15,7 @@ from hostd.errors import InvalidError
 
 USUAL_QUANTIZATION = "q4_k_m"
 _SHARD = re.compile(r"-\d{5}-of-\d{5}(?=\.\w+$)")
+_WEIGHTS = re.compile(r"(\.safetensors|(pytorch|adapter)_model[^/]*\.bin)$")
 _NEEDLESS = re.compile(
     r"""(^|/)(\.|(onnx|openvino|coreml|metal|original|runs|checkpoint-\d+|global_step\d+)/)
     |(^|/)(optimizer|scheduler|scaler|rng_state|training_args)[^/]*\.(pt|pth|bin)$
@@ -43,6 +44,16 @@ def gguf_files(names: Sequence[str]) -> list[str]:
     return models[(usual or list(models))[0]] if models else []
 
 
+def shards_of(name: str, names: Sequence[str]) -> list[str]:
+    """Return the files that are parts of the same weights as this one, which is among them."""
+    return [each for each in names if _SHARD.sub("", each) == _SHARD.sub("", name)]
+
+
+def is_needless(name: str) -> bool:
+    """Return whether no engine reads this file of a directory that Transformers has saved."""
+    return _NEEDLESS.search(name) is not None
+
+
 def projector_of(names: Sequence[str]) -> str:
     """Return the file with which llama.cpp reads images and sound, in F16 if there is a choice."""
     found = sorted(filter(_is_projector, names))
@@ -60,10 +71,10 @@ def wanted_files(names: Sequence[str], include: Sequence[str]) -> list[str]:
         if not (chosen := [e for e in names if any(fnmatchcase(e, glob) for glob in include)]):
             raise InvalidError(f"no file matches --include {' '.join(include)}")
         return _with_projector(chosen, names)
-    useful = [each for each in names if not _NEEDLESS.search(each)]
+    useful = [each for each in names if not is_needless(each)]
     safe = {_stem(each) for each in useful if each.endswith(".safetensors")}
     useful = [each for each in useful if not _has_safe_twin(each, safe)]
-    weights = [e for e in useful if re.search(r"(\.safetensors|pytorch_model[^/]*\.bin)$", e)]
+    weights = [each for each in useful if _WEIGHTS.search(each)]
     if all("/" in each for each in weights) and (chosen := gguf_files(names)):
         return _with_projector(chosen, names)
     if not weights:

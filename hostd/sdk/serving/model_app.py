@@ -19,6 +19,8 @@ from hostd.sdk.image import Image
 from hostd.sdk.image_entrypoint import VARIABLE
 from hostd.sdk.marks import concurrent
 from hostd.sdk.options import TIMEOUT_S_MAX
+from hostd.sdk.serving.adapter_names import adapter_names
+from hostd.sdk.serving.adapters import Adapter, vllm_rank
 from hostd.sdk.serving.vllm_kernels import with_kernels
 from hostd.sdk.submission.job_image import job_image
 from hostd.sdk.volumes import Volume
@@ -40,6 +42,8 @@ class Weights:
     path: str
     projector: str = ""
     """The path of the file with which llama.cpp reads images and sound, if the model has one."""
+    adapter: Adapter | None = None
+    """With an adapter, that is what answers under the model's name."""
 
 
 @dataclass(frozen=True)
@@ -84,23 +88,79 @@ def stored_name(*words: str) -> str:
     return f"model-{readable}-{hashlib.sha256(repr(words).encode()).hexdigest()[:6]}"
 
 
-def engine_command(serving: Serving, model_path: str, projector: str = "") -> list[str]:
-    """Return the command line of an engine. It listens on its container's loopback only."""
+def engine_command(
+    serving: Serving, model_path: str, projector: str = "", adapter: Adapter | None = None
+) -> list[str]:
+    """Return the command line of an engine. It listens on its container's loopback only.
+
+    Raises:
+        InvalidError: the person's arguments would keep the engine from applying the adapter.
+    """
     address = ["--host", "127.0.0.1", "--port", str(model_engine.PORT)]
     if serving.engine == OWN:
         # The shell gives $PORT and $MODEL_PATH their values in a command that is one word.
         words = list(serving.arguments)
+        if adapter and not any("ADAPTER_PATH" in each for each in words):
+            raise InvalidError(
+                "the command does not load the adapter, so the base model would answer",
+                hint="use $ADAPTER_PATH, as in SGLang's --lora-paths tuned=$ADAPTER_PATH",
+            )
         return ["sh", "-c", words[0]] if len(words) == 1 else words
     if serving.engine == VLLM:
-        own = ["vllm", "serve", model_path, "--served-model-name", serving.name]
+        name = f"base-of-{serving.name}" if adapter else serving.name
+        own = ["vllm", "serve", model_path, "--served-model-name", name]
+        own += _vllm_adapter(serving, adapter) if adapter else []
         own += _tensor_size(serving)
     else:
         own = ["llama-server", "--model", model_path, "--alias", serving.name, "--no-slots"]
+        own += _llama_cpp_adapter(serving, adapter) if adapter else []
         if projector and {"-mm", "--mmproj", "--no-mmproj"}.isdisjoint(serving.arguments):
             own += ["--mmproj", f"{MODEL_ROOT}/{projector}"]
         if serving.cpu and {"-t", "--threads"}.isdisjoint(serving.arguments):
             own += ["--threads", str(math.ceil(serving.cpu))]
     return [*own, *serving.arguments, *address]
+
+
+def _in_container(path: str) -> str:
+    return f"{MODEL_ROOT}/{path}".rstrip("/")
+
+
+def _has_option(serving: Serving, pattern: str) -> str:
+    """Return the first of the person's options that matches, or an empty text."""
+    options = (each.partition("=")[0].replace("_", "-") for each in serving.arguments)
+    return next((each for each in options if re.fullmatch(pattern, each)), "")
+
+
+def _refuse_beside_adapter(serving: Serving, pattern: str) -> None:
+    if option := _has_option(serving, pattern):
+        raise InvalidError(
+            f"{option} would replace or turn off the adapter that is served",
+            hint="leave it out, or serve the base model and name all its adapters yourself",
+        )
+
+
+def _vllm_adapter(serving: Serving, adapter: Adapter) -> list[str]:
+    """Return vLLM's options for an adapter. The person's own come later, and win."""
+    _refuse_beside_adapter(serving, "--lora-modules?|--no-enable-lora")
+    path = _in_container(adapter.path)
+    module = f"{serving.name}={path}"
+    if "," in path:  # vLLM reads such a value as JSON.
+        module = json.dumps({"name": serving.name, "path": path})
+    options = ["--enable-lora", "--lora-modules", module]
+    options += ["--max-lora-rank", str(vllm_rank(adapter.rank))]
+    if adapter.has_tokenizer:
+        options += ["--tokenizer", path]
+    if adapter.template:
+        options += ["--chat-template", _in_container(adapter.template)]
+    return options
+
+
+def _llama_cpp_adapter(serving: Serving, adapter: Adapter) -> list[str]:
+    _refuse_beside_adapter(serving, "--lora(-scaled|-init-without-apply)?")
+    options = ["--lora", _in_container(adapter.path)]
+    if adapter.template and not _has_option(serving, "--chat-template(-file)?|--no-jinja"):
+        options += ["--jinja", "--chat-template-file", _in_container(adapter.template)]
+    return options
 
 
 def _tensor_size(serving: Serving) -> list[str]:
@@ -122,27 +182,46 @@ def engine_image(serving: Serving) -> Image:
         base = with_kernels(engine_builds.vllm_image(serving.cuda))
     elif base is None and serving.engine == LLAMA_CPP:
         base = engine_builds.llama_cpp_image(serving.cuda if serving.gpu else None)
+    elif base is None and any(re.match(r"(?i)\s*sglang\b", each) for each in serving.pip):
+        base = Image.debian_slim().apt_install("libnuma1")  # Its kernels are linked against it.
     image = job_image(base, (), serving.pip)
     return image.env({VARIABLE: "1"}) if serving.runs_entrypoint else image
 
 
-def model_app(serving: Serving, weights: Weights | None) -> App:
-    """Return the app, ready to be deployed. Raises InvalidError for an option out of range."""
-    model_path = f"{MODEL_ROOT}/{weights.path}".rstrip("/") if weights is not None else ""
-    env = {
-        "VLLM_SERVER_DEV_MODE": "0",
-        **serving.env,
+def _engine_variables(serving: Serving, weights: Weights | None) -> dict[str, str]:
+    """Return the variables that a person's own command may use."""
+    variables = {
         "PORT": str(model_engine.PORT),
         "MODEL_NAME": serving.name,
-        "MODEL_PATH": model_path,
+        "MODEL_PATH": _in_container(weights.path) if weights else "",
+    }
+    if weights and weights.adapter:
+        variables["ADAPTER_PATH"] = _in_container(weights.adapter.path)
+    return variables
+
+
+def served_adapters(serving: Serving) -> list[str]:
+    """Return the further names that the person's arguments give to adapters."""
+    names = adapter_names(serving.arguments, {**serving.env, **_engine_variables(serving, None)})
+    return [each for each in names if each != serving.name]
+
+
+def model_app(serving: Serving, weights: Weights | None) -> App:
+    """Return the app, ready to be deployed. Raises InvalidError for an option out of range."""
+    variables = {**serving.env, **_engine_variables(serving, weights)}
+    projector, adapter = (weights.projector, weights.adapter) if weights else ("", None)
+    command = engine_command(serving, variables["MODEL_PATH"], projector, adapter)
+    env = {
+        "VLLM_SERVER_DEV_MODE": "0",
+        **variables,
         "HOSTD_MODEL_NAME": serving.name,
         "HOSTD_MODEL_SOURCE": serving.source,
         "HOSTD_MODEL_ENGINE": serving.engine,
-        model_engine.COMMAND: json.dumps(
-            engine_command(serving, model_path, weights.projector if weights else "")
-        ),
+        model_engine.COMMAND: json.dumps(command),
         model_engine.HEALTH_PATH: serving.health_path,
     }
+    if names := adapter_names(command, variables, variables["ADAPTER_PATH"] if adapter else ""):
+        env["HOSTD_MODEL_ADAPTERS"] = json.dumps(names)
     # Decorators leave notes on their function, so each app gets its own copy of it.
     serve: Any = types.FunctionType(model_engine.serve.__code__, vars(model_engine))
     as_server = web_server(
