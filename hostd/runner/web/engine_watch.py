@@ -132,6 +132,19 @@ class EngineWatch:
     def _note_progress(self) -> None:
         self._progress_s, self._abandoned_s = time.monotonic(), None
 
+    def is_working(self, since_s: float) -> bool:
+        """Return whether the engine has owed an answer ever since this time.
+
+        Until it has given that answer, only ``wait_for_stall`` can tell a slow from a stuck engine.
+        """
+        with self._lock:
+            return any(each <= since_s for each in self._owed_since_s())
+
+    def _owed_since_s(self) -> list[float]:
+        """Return when the unanswered requests began. The caller holds the lock."""
+        abandoned = [] if self._abandoned_s is None else [self._abandoned_s]
+        return [*(each.begun_s for each in self._open), *abandoned]
+
     def _requests(self) -> list[_Request]:
         with self._lock:
             return list(self._open)
@@ -231,9 +244,7 @@ class EngineWatch:
             progressed = [each for each in self._open if each.has_progressed()]
             if progressed:
                 self._note_progress()
-            owed = [each.begun_s for each in self._open]
-            if self._abandoned_s is not None:
-                owed.append(self._abandoned_s)
+            owed = self._owed_since_s()
         return time.monotonic() - max(min(owed), self._progress_s) if owed else 0.0
 
     def _judge(self, *, is_computing: bool) -> str:

@@ -87,11 +87,17 @@ class Health:
             answer.read(64 * 1024)
         return status
 
-    def watch(self) -> None:
-        """Watch the server from now on."""
+    def watch(self, is_working: Callable[[float], bool] = lambda _: False) -> None:
+        """Watch the server from now on.
+
+        Args:
+            is_working: whether the server has had work since a time, which another watch judges.
+                SGLang's health path fails whenever one step of a batch takes 20 seconds.
+        """
         start_thread(self._watch_port)
         if self._path:
-            start_thread(self._probe)
+            status = wire.EXIT_SERVER_UNHEALTHY
+            start_thread(lambda: end_container(status, self.wait_unhealthy(is_working)))
 
     def _watch_port(self) -> None:
         open_s = time.monotonic()
@@ -114,18 +120,20 @@ class Health:
             return True
         return False
 
-    def _probe(self) -> None:
+    def wait_unhealthy(self, is_working: Callable[[float], bool]) -> str:
+        """Return the reason, once several probes of the health path in a row have failed."""
         failures = 0
         while True:
             time.sleep(PROBE_EVERY_S)
             asked_s, status = time.monotonic(), self._status(PROBE_TIMEOUT_S)
             is_busy = status == _NO_ANSWER and self.answered_s > asked_s
             # A closed port is for the other thread to judge.
-            failures = 0 if status is None or is_busy or 200 <= status < 300 else failures + 1
+            if status is None or is_busy or 200 <= status < 300:
+                failures = 0
+            elif not is_working(asked_s):
+                failures += 1
             if failures >= PROBE_FAILURES:
-                end_container(
-                    wire.EXIT_SERVER_UNHEALTHY, f"{self._describe(status or 0)} repeatedly"
-                )
+                return f"{self._describe(status or 0)} repeatedly"
 
 
 def start_thread(target: Callable[[], None]) -> None:

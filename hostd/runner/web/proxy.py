@@ -20,12 +20,14 @@ class OwnServer:
         # Of a clustered server only rank 0 gets requests.
         if "HOSTD_GANG_ID" not in os.environ or os.environ["NODE_RANK"] == "0":
             self._health.wait_ready(startup_timeout_s)
-            self._health.watch()
             if "HOSTD_MODEL_NAME" in os.environ:
                 from hostd.runner.web.engine_watch import EngineWatch
 
                 self._engine = EngineWatch(port, os.environ["HOSTD_MODEL_NAME"])
                 self._engine.watch()
+                self._health.watch(self._engine.is_working)
+            else:
+                self._health.watch()
 
     async def _connect(self):
         """Wait at a closed port until it opens again or the watch ends this container.
