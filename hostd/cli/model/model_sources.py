@@ -176,9 +176,15 @@ class Preparer:
         if self._is_complete(name):
             return Weights(self._own_volume(), name)
         source, mounts = self._mounted(adapter, model_weights.SOURCE)
-        base_path, more = self._mounted(base, model_weights.BASE) if base else ("", {})
-        step = ("adapter_to_gguf", source, name, *filter(None, [base_path]))
-        return self._run(converter_image(), step, mounts | more)
+        step = ["adapter_to_gguf", source, name]
+        if base is not None:
+            is_beside = base.volume.object_id == adapter.volume.object_id  # It is mounted once.
+            path, more = self._mounted(
+                base, model_weights.SOURCE if is_beside else model_weights.BASE
+            )
+            step.append(path)
+            mounts |= more
+        return self._run(converter_image(), step, mounts)
 
     def in_own_volume(self, weights: Weights) -> Weights:
         """Return the weights in the model's own volume, to which they are copied once."""
