@@ -23,6 +23,7 @@ from hostd.build.agents import Agents
 from hostd.build.caches import Caches
 from hostd.build.mounts import MountOptions
 from hostd.build.order import StepOrder
+from hostd.build.projects import is_project_command
 from hostd.build.site import Site
 from hostd.build.steps import SCRIPT_PATH
 from hostd.errors import InvalidError
@@ -90,10 +91,7 @@ class Attachments:
             InvalidError: a secret or an agent is required and was not given.
         """
         name = order.held.id
-        sharing = "shared" if order.shares_packages else "never"
-        # Each user has one: a step can write there what the next one installs, and uv itself.
-        cache = self._caches.use(f"packages of {person}", sharing=sharing, mode=0o1777)
-        packages = await stack.enter_async_context(cache)
+        packages = await stack.enter_async_context(self._package_cache(order, person))
         mounts = [BindMount(source=packages, target=PACKAGES_DIR, read_only=False)]
         staged = await asyncio.to_thread(site_settings.stage, site, self._site_dir)
         mounts += site_settings.mounts(site, staged)
@@ -149,6 +147,16 @@ class Attachments:
                 source = await self._bind(f"{name}-{number}", files, stack)
             mounts.append(BindMount(source=source, target=mount.target, read_only=mount.read_only))
         return mounts, env
+
+    def _package_cache(
+        self, order: StepOrder, person: str
+    ) -> contextlib.AbstractAsyncContextManager[Path]:
+        """Return the cache of a step's installers. A forced step of a project gets an empty one."""
+        is_afresh = bool(order.empties_caches_for) and is_project_command(order.args)
+        sharing = "shared" if order.shares_packages and not is_afresh else "never"
+        # Each user has one: a step can write there what the next one installs, and uv itself.
+        own_files = f" with {order.package_cache}" if order.package_cache else ""
+        return self._caches.use(f"packages{own_files} of {person}", sharing=sharing, mode=0o1777)
 
     async def _stage_lib(self) -> Path:
         """The runner and the SDK; made at the first call."""

@@ -19,6 +19,7 @@ from typing import cast
 
 import msgspec
 
+from hostd.build import pins
 from hostd.build.agents import Agents
 from hostd.build.attachments import PACKAGES_DIR, Attachments, Granted
 from hostd.build.caches import Caches
@@ -176,7 +177,8 @@ class Executor:
             volumes=work.wishes.mounts if work.wishes else (),
             environment=work.wishes.environment if work.wishes else "main",
             has_network=work.has_network,
-            has_sdk=work.has_sdk,
+            has_sdk=work.has_sdk or pins.VARIABLE in dict(work.env),
+            package_cache=work.package_cache,
             shares_packages=granted.shares_packages,
             empties_caches_for=granted.empties_caches_for,
             passwords=step.passwords,
@@ -213,7 +215,8 @@ class Executor:
                         return await self._run_once(order, allocation, site, output, attempt)
                     except ImageBuildError as error:
                         lines = cast("list[str]", error.fields.get("output", []))
-                        if (other := other_images.mended(order, lines)) is None:
+                        other = pins.mended(order, lines) or other_images.mended(order, lines)
+                        if other is None:
                             raise
                     order, why = other
                     output.line("stderr", f"hostd: {why}".encode(), self._clock.wall_us())
@@ -430,7 +433,7 @@ class _Step(Workload):
         return ContainerSpec(
             id=order.held.id,
             rootfs=root.path,
-            args=order.args,
+            args=pins.command_of(order),
             env=self._env,
             secrets=secrets_of(order),
             cwd=order.workdir,

@@ -36,6 +36,8 @@ class StepOrder(msgspec.Struct, frozen=True, kw_only=True):
     shares_packages: bool
     empties_caches_for: str = ""
     """The id of the build, if its cache mounts begin empty."""
+    package_cache: str = ""
+    """Which of the user's caches for installers it gets."""
     passwords: tuple[str, ...] = ()
     """The passwords in the addresses of the step's command and variables."""
 

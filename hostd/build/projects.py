@@ -36,7 +36,7 @@ _INPUT_THAT_DIFFERS = {"/modification times": "unknown"}
 """No project has this path, so whoever compares the inputs asks for the step to run again."""
 _LOST_ITS_WORK = re.compile(r"the build has changed |--setup has not replaced ")
 """Steps of 0.7.0 and earlier gave these warnings. They gave none for a file below ``build/``."""
-_AGENT_SOCKET = "/run/hostd/ssh-agent"
+AGENT = Mount(kind="ssh", target="/run/hostd/ssh-agent", id="default", is_required=True)
 _START = f"""\
 for needs in "and __import__('importlib.util').util.find_spec('pip')" ""; do
     for python in /usr/bin/python3 python3 /usr/local/bin/python3 /opt/conda/bin/python3; do
@@ -76,9 +76,7 @@ def may_have_exports(images: ImageStore, image: ImageId) -> bool:
 
 def work_of(step: SetUpProject, files: AnySource, secrets: Sequence[Mount]) -> RunWork:
     """Return the command of the step, whose key does not depend on the files."""
-    lent = list(secrets)
-    if step.known_hosts is not None:
-        lent.append(Mount(kind="ssh", target=_AGENT_SOCKET, id="default", is_required=True))
+    lent = [*secrets, *([AGENT] if step.known_hosts is not None else [])]
     names = [each.variable or each.target for each in lent]
     keyed = [_PROGRAM_REVISION, step.owner, step.identity, step.plan, names]
     return RunWork(

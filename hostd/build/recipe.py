@@ -20,7 +20,7 @@ from typing import assert_never
 import msgspec
 from blake3 import blake3
 
-from hostd.build import dockerfile, evaluation, outline, projects, source_times
+from hostd.build import dockerfile, evaluation, outline, pins, projects, source_times
 from hostd.build.context import Context
 from hostd.build.copying import AnySource, CopyWork, Entry, Source, entry_of
 from hostd.build.dockerfile import Instruction
@@ -135,7 +135,7 @@ class Plan:
                 _plan_step(step, planner, self._architecture)
         if len(planner.steps) > STEPS_MAX:
             raise InvalidError(f"more than {STEPS_MAX} steps")
-        return _with_hidden_passwords(planner.steps)
+        return _with_hidden_passwords(_with_own_caches(planner.steps))
 
     def _plan_stage(self, step: Dockerfile, text: outline.StageText, planner: Planner) -> None:
         outline.check_platform(text, self._escape, self._architecture)
@@ -175,6 +175,19 @@ class Plan:
                     words = instruction.words(escape=self._escape)
                     names.update(word.text.partition("=")[0] for word in words)
         return names
+
+
+def _with_own_caches(steps: list[PlannedStep]) -> list[PlannedStep]:
+    """Keep what installers cache of copied wheels and archives from builds with other ones."""
+    copied: list[str] = []
+    changed = list(steps)
+    for number, step in enumerate(steps):
+        if isinstance(step.work, CopyWork):
+            copied += pins.package_files(step.sources)
+        elif isinstance(step.work, RunWork):
+            bound = [] if step.work.is_project else pins.package_files(step.sources)
+            changed[number] = replace(step, work=pins.with_package_files(step.work, copied + bound))
+    return changed
 
 
 def _with_hidden_passwords(steps: list[PlannedStep]) -> list[PlannedStep]:
@@ -231,7 +244,11 @@ def _plan_step(step: Step, planner: Planner, architecture: str) -> None:
         case SetUpProject():
             files = _copy_work(Copy(files=step.files or [], times_ns=step.times_ns)).sources[0]
             title = projects.without_values(step.title)
-            planner.add(f"RUN {title}", work=projects.work_of(step, files, _secret_mounts(step)))
+            work = pins.with_pins(projects.work_of(step, files, _secret_mounts(step)), step.pins)
+            # The step's program sees to the project's wheels, which change more often.
+            work = pins.with_package_files(work, pins.package_files([files], with_wheels=False))
+            planner.set_labels(pins.labels_of(step.pins))
+            planner.add(f"RUN {title}", work=work)
         case Copy():
             planner.add(_copy_text(step), work=_copy_work(step))
         case _:
@@ -308,7 +325,13 @@ def _plan_run(step: Run, planner: Planner) -> None:
     work = RunWork(
         args=args, stdin=stdin, env=env, mounts=_secret_mounts(step), wishes=_wishes(step)
     )
-    planner.add(text, work=work, force=step.force)
+    is_lookup = pins.is_lookup(step.pins)
+    if is_lookup:
+        stdin = msgspec.json.encode({"known_hosts": step.known_hosts})
+        agent = () if step.known_hosts is None else (projects.AGENT,)
+        work = replace(work, stdin=stdin, mounts=(*work.mounts, *agent))
+    planner.set_labels(pins.labels_of(step.pins))
+    planner.add(text, work=pins.with_pins(work, step.pins), force=step.force or is_lookup)
 
 
 def _wishes(step: Run | Call) -> Wishes | None:
@@ -490,7 +513,9 @@ def request_key(recipe: Recipe, *, force: bool, pull: bool = False) -> str:
         msgspec.structs.replace(step, times_ns={}) if getattr(step, "times_ns", None) else step
         for step in recipe.steps
     ]
-    return _hash(b"request", [steps, force, pull])
+    # A look-up that has begun before a push would give the old commit.
+    is_lookup = any(isinstance(step, Run) and pins.is_lookup(step.pins) for step in steps)
+    return _hash(b"request", [steps, force, pull, os.urandom(16) if is_lookup else b""])
 
 
 __all__ = [

@@ -64,6 +64,8 @@ class RunWork:
     """The step sets a project up: it runs as root, and leaves a report (``projects.py``)."""
     lacks_files: bool = False
     """The client has not sent the project's files, so the step can only come from the cache."""
+    package_cache: str = ""
+    """Which of the user's caches for installers it gets (``pins.py``); no part of the key."""
 
 
 SCRIPT_PATH = "/run/hostd/heredoc"

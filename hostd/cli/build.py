@@ -121,11 +121,13 @@ def build_image(  # noqa: PLR0913 - the options of one request
 ) -> str:
     """Upload what an image needs and build it; its id. ``more``: fields of the BuildRequest."""
     from hostd.sdk.building import build_steps
+    from hostd.sdk.images.pinning import pinned
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
     from hostd.sdk.waiting import finish
 
     contents, client = Contents(), settings.client()
+    image = finish(pinned(client, image, shown, work=work))
     request = {**build_request(image, contents, client), **(more or {})}
     if name is not None:
         request["name"] = name

@@ -12,6 +12,7 @@ from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import FileTimes, SourceFile
 from hostd.model.gangs import NODES_MAX
 from hostd.model.objects import Mount
+from hostd.model.pins import Pins
 from hostd.model.projects import ProjectReport, SetUpProject
 from hostd.model.sharing import Grant
 
@@ -52,6 +53,10 @@ class Run(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="run"):
     """Exec form."""
     heredoc: str | None = None
     """Standard input of the command (Dockerfile heredocs)."""
+    pins: Pins = []
+    """The repositories and files from which it installs; a part of its key."""
+    known_hosts: str | None = None
+    """As in ``SetUpProject``, for a step that only resolves its pins."""
 
 
 class Call(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="call"):

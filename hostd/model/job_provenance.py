@@ -57,6 +57,8 @@ class JobProvenance(Reply, frozen=True, kw_only=True):
     """None: its files came from no git repository."""
     image_id: str
     image_names: list[str]
+    sources: dict[str, str] = {}
+    """The commit or the SHA-256 that its image has got for each branch, tag and address."""
     mount_paths: list[str]
     volumes: list[VolumeRead]
     unrecorded: list[str]

@@ -8,6 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from hostd.model.base import AbsolutePath, EnvMap, Record, Reply
 from hostd.model.files import FileTimes, SourceFile
+from hostd.model.pins import Pins
 
 _Version = Annotated[str, Meta(pattern=r"^[0-9]{1,3}\.[0-9]{1,3}$")]
 
@@ -83,6 +84,8 @@ class SetUpProject(Record, frozen=True, kw_only=True, tag_field="op", tag="proje
     """The same from the request's own ``secrets``, as in ``CommandStep``."""
     known_hosts: str | None = None
     """If given, git uses the request's SSH agent ``default``, and trusts these host keys."""
+    pins: Pins = []
+    """As in ``Run``."""
     owner: str = ""
     """The daemon sets this. It cannot check an identity, so each user has a separate cache."""
 

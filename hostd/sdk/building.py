@@ -99,12 +99,14 @@ def build_whole_steps(
 ) -> Steps[str]:
     """``build_whole`` as steps (``waiting.py``)."""
     from hostd.sdk.image import Image
+    from hostd.sdk.images.pinning import pinned
     from hostd.sdk.output import PlainOutput, default_observer
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
 
     whole = Image((*image.steps, *image.attached), force_all=image.force_all)
     contents, observer = Contents(), PlainOutput(is_verbose=True) if verbose else default_observer()
+    whole = yield from pinned(client, whole, observer, work=work)
     request = build_request(whole, contents, client)
     contents.upload(client, observer)
     if name is not None:

@@ -83,6 +83,7 @@ class Job(Shareable):
         setup: Sequence[str] = (),
         build_ssh: bool | None = None,
         build_secrets: Sequence[str] = (),
+        rebuild: bool | None = None,
         cpu: float | None = None,
         memory: int | str | None = None,
         gpu: int | str | None = None,

@@ -18,6 +18,7 @@ from hostd.sdk.context import environment_of
 from hostd.sdk.early_stream import EarlyStream
 from hostd.sdk.entry_module import bring_script, container_name
 from hostd.sdk.image_entrypoint import warn_if_unused
+from hostd.sdk.images.pinning import pinned
 from hostd.sdk.interrupting import if_unwanted, in_steps
 from hostd.sdk.mistakes import print_notes_of_uncaught_errors
 from hostd.sdk.output import default_observer
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
     from hostd.sdk.app import App
     from hostd.sdk.function import Function
+    from hostd.sdk.image import Image
     from hostd.sdk.output import Observer
     from hostd.sdk.stream import Stream
     from hostd.sdk.waiting import Steps
@@ -226,7 +228,13 @@ class Session:
 
     def _build_images(self, *, waits_for_copies: bool) -> Steps[dict[int, str]]:
         """The id of each function's image, by the identity of the function."""
-        images = {id(image): image for image in map(self._images.of, self._functions)}
+        images: dict[int, Image] = {}
+        for function in self._functions:
+            image, work = self._images.of(function), WorkNeeds("function", function.fields)
+            if id(image) not in images:
+                images[id(image)] = yield from pinned(
+                    self.client, image, self._observer, self._environment, work=work
+                )
         requests = {
             key: build_request(image, self._contents, self.client, self._environment)
             for key, image in images.items()

@@ -48,6 +48,7 @@ def provenance_lines(record: JobProvenance | None) -> list[tuple[str, object]]:
         lines.append(("replay of", record["replay_of"]))
     if record["git"] is not None:
         lines.append(("git", _git(record["git"])))
+    lines += [("installed", f"{name} at {content}") for name, content in record["sources"].items()]
     lines += [("ran", _run(each, record)) for each in record["runs"]]
     if record["submitted_by"]:
         lines.append(("submitted by", record["submitted_by"]))

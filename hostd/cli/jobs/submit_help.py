@@ -7,7 +7,7 @@ import click
 GROUPS = {
     "Options that most jobs need": "gpus cpu memory time project volume secret name each wait",
     "Software": (
-        "pip requirements extra python apt setup build-ssh build-secret no-project"
+        "pip requirements extra python apt setup build-ssh build-secret rebuild no-project"
         " image entrypoint workspace no-workspace warm"
     ),
     "Files and variables": "env host-dir gitignore no-files shared-dir no-shared-dir",

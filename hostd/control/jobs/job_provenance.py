@@ -30,6 +30,7 @@ from hostd.jobs.waiting import request_of
 from hostd.model import BucketMount, HostMount, Identity, Mount, VolumeMount
 from hostd.model.job_provenance import JobChange, JobProvenance, JobRun, VolumeRead
 from hostd.model.jobs import GitState, JobProgram, Sweep
+from hostd.model.pins import SOURCE_LABEL
 from hostd.shared.names import is_same_person
 from hostd.shared.units import memory_text, spell_limit, spell_moment
 from hostd.store import Store
@@ -156,6 +157,11 @@ class Provenance:
             git=row.program.git,
             image_id=row.terms.image_id,
             image_names=list(image.names) if image is not None else [],
+            sources={
+                name.removeprefix(SOURCE_LABEL): content
+                for name, content in (image.config.labels if image is not None else {}).items()
+                if name.startswith(SOURCE_LABEL)
+            },
             mount_paths=[each.path for each in row.program.mounts],
             volumes=_volume_reads(row, reads),
             unrecorded=unrecorded(row, reads) + await self._brought_by_locks(found, reads) + gone,

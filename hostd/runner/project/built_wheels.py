@@ -18,9 +18,18 @@ from pathlib import Path
 from hostd.runner.project import SOURCE
 from hostd.runner.project.pytorch import PyTorch
 from hostd.runner.project.step import Step, say
+from hostd.runner.wheel_step import sha256_of
 
 _SETTINGS = ("TORCH_CUDA_ARCH_LIST", "CUDAARCHS", "FLASH_ATTN_CUDA_ARCHS", "FORCE_CUDA")
 """The user's own values of these change what is built."""
+
+
+def _digests_of_wheels() -> list[str]:
+    digests = []
+    for path in sorted(filter(Path.is_file, Path(SOURCE).rglob("*.whl"))):
+        with path.open("rb") as file:
+            digests.append(sha256_of(file))
+    return digests
 
 
 class BuiltWheels:
@@ -32,6 +41,9 @@ class BuiltWheels:
         self._pip = step.scratch / "pip-cache"
         self._torch: PyTorch | None = None
         self._settings = [os.environ[name] for name in _SETTINGS if name in os.environ]
+        # In these steps, uv cannot be asked to read the project's wheels again.
+        is_unsteered = step.plan["tool"] in ("setup", "pixi")
+        self._own_wheels = _digests_of_wheels() if is_unsteered else []
         if os.environ.get("PIP_CACHE_DIR") == str(step.cache / "pip"):
             self._pip.mkdir()
             for name in ("http", "http-v2"):
@@ -67,6 +79,7 @@ class BuiltWheels:
     def _directory(self, tool: str, torch: PyTorch | None) -> Path:
         facts = [*self._step.plan["cuda_architectures"], *self._settings]
         facts += [torch.version, torch.cuda] if torch else self._locked_torch()
+        facts += self._own_wheels if tool == "uv" else []
         if not facts:
             return self._step.cache / tool
         return self._step.cache / f"{tool}-{hashlib.sha256(repr(facts).encode()).hexdigest()[:12]}"

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Sequence
 
+from hostd.runner.pins import lfs
 from hostd.runner.project import guarded_poetry, pytorch, tool_versions
 from hostd.runner.project.editable import OwnPackage, own_packages, remove_build_copies
 from hostd.runner.project.image_constraints import constraint_files
@@ -164,10 +165,11 @@ def _sync(step: Step, lock: Path, options: Sequence[str], python: Sequence[str])
         return
     # To uv, a lock is outdated as soon as the indexes differ from those of its author.
     plain = {name: value for name, value in os.environ.items() if name not in _SITE_SOURCES}
+    plain.pop(lfs.UV_VARIABLE, None)
     is_current = step.ask(uv, "lock", "--check", "--offline", *python, env=plain) is not None
     if is_current or step.plan["is_lenient"]:
         try:
-            with own_build_tools(step, lock):
+            with own_build_tools(step, lock), lfs.in_uv_lock(lock, os.environ):
                 step.wheels.run_uv(*sync, "--frozen")
         except StepError as error:
             has_mirror = any(name in os.environ for name in _SITE_INDEXES)

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 _UV_SETTING = re.compile(r"(no-(?:build-isolation(?:-package)?|cache))\s*=")
 _UV_VARIABLES = ("UV_NO_CACHE", "UV_NO_BUILD_ISOLATION", "UV_CONFIG_FILE")
+_WHEEL_NAME = re.compile(r"[A-Za-z0-9](?:[\w.]*[A-Za-z0-9])?-.+", re.ASCII)
 _FOREIGN_BUILD = re.compile(r"\s*Building (?!\S+ @ file://|file://)")
 _HAND_OVER = (
     f"import sys; sys.path.insert(0, {str(Path(__file__).parents[3])!r}); "
@@ -39,6 +40,7 @@ class WheelStore:
 
     def connect(self, files: Sequence[str]) -> None:
         """Use the store if the daemon offers it. ``files`` are those of the project."""
+        self._files = files
         if not os.path.exists(wheel_step.SOCKET):
             return
         daemon = wheel_step.Daemon()
@@ -47,12 +49,15 @@ class WheelStore:
             why = "the project's build uses the installed packages"
         if why is None:
             self._daemon = daemon
-            self._files = files
         else:
             wheel_step.say_plain(why)
 
     def run_uv(self, *words: str) -> None:
         """Run a command of uv that installs. With the store, uv only links to its cache."""
+        # uv caches a wheel of --find-links by its name, whatever has become of the file.
+        wheels = {os.path.basename(each) for each in self._files if each.endswith(".whl")}
+        names = {each.partition("-")[0] for each in wheels if _WHEEL_NAME.fullmatch(each)}
+        words += tuple(f"--refresh-package={each}" for each in sorted(names))
         why = self._daemon and self._uv_obstacle()
         if why:
             wheel_step.say_plain(why)

@@ -21,6 +21,7 @@ from hostd.errors import (
 from hostd.sdk.api import API, routes
 from hostd.sdk.building import build_steps
 from hostd.sdk.image import Image
+from hostd.sdk.images.pinning import pinned
 from hostd.sdk.projects import lab_gpus, shortcut
 from hostd.sdk.projects.hints import hint_for
 from hostd.sdk.projects.shortcut import has_old_pip, needs_own_package
@@ -67,6 +68,20 @@ def build(
     Raises:
         Error: as ``build_steps``.
     """
+    image = yield from pinned(client, image, observer, environment, work=work)
+    return (yield from build_pinned(client, image, observer, warn, environment, work=work))
+
+
+def build_pinned(
+    client: Client,
+    image: Image,
+    observer: Observer,
+    warn: Warn,
+    environment: str | None = None,
+    *,
+    work: WorkNeeds | None = None,
+) -> Steps[str]:
+    """Build an image whose steps have their pins already, and return its id."""
     builder = _Builder(client, observer, warn, environment, work=work)
     try:
         return (yield from builder.build(image))
@@ -92,6 +107,7 @@ def look_up(
     work: WorkNeeds | None = None,
 ) -> Steps[str | Unbuilt]:
     """Return the id of an image that is cached and has its copies, or else how to build it."""
+    image = yield from pinned(client, image, observer, environment, work=work, is_queued=True)
     builder = _Builder(client, observer, warn, environment, work=work, is_lookup=True)
     try:
         return (yield from builder.build(image))

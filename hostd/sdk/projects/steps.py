@@ -94,6 +94,10 @@ class ProjectStep:
         self.fallback: tuple[StepRecord, ...] = ()
         """These replace the shortcut in an image whose pip is too old for it."""
         self.credentials: Credentials | None = None
+        self.pins: list[dict[str, object]] = []
+        """The Pin records of its repositories and addresses."""
+        self.offered: list[str] = []
+        """The local wheels and archives among which it chooses. A new one may be the best."""
         self.needs_cuda = False
         """Whether the image is for work that has a GPU."""
 
@@ -107,10 +111,14 @@ class ProjectStep:
 
     def resolve(self, contents: Contents) -> dict[str, object]:
         """Return the step without its files, in which form it only asks the cache."""
+        identity = self.identity
+        if self.offered:
+            identity = project_inputs.digest_of(identity, self.offered)
         return {
             "op": "project",
             "title": self.title,
             "plan": self.plan,
-            "identity": self.identity,
+            "identity": identity,
             "times_ns": {},
+            **({"pins": self.pins} if self.pins else {}),
         }

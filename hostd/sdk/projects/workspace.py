@@ -28,7 +28,7 @@ _OF_SESSIONS = re.compile(
 
 def image_options(options: Mapping[str, Any]) -> list[str]:
     """Return the given flags that describe an image, and so cannot go with a workspace."""
-    keys = ("image", *KEYS, *CREDENTIAL_KEYS)
+    keys = ("image", *KEYS, *CREDENTIAL_KEYS, "rebuild")
     return [f"--{key.replace('_', '-')}" for key in keys if options.get(key)]
 
 

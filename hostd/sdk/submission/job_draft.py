@@ -35,6 +35,7 @@ class JobDraft:
 
         The SDK adds ``secrets`` and ``mounts``, with its objects.
         """
+        from hostd.sdk.image import Image
         from hostd.sdk.projects.job_table import with_defaults
         from hostd.sdk.submission.job_directory import DIRECTORY, JobFiles
         from hostd.sdk.submission.job_image import job_image
@@ -80,6 +81,8 @@ class JobDraft:
             self.image = environment.image(self.image, None if options["no_files"] else self.files)
             self.notes += environment.notes
             environment.check_job(f"{' '.join(words)}\n{script.text if script else ''}")
+        if options["rebuild"]:
+            self.image = Image(self.image.steps, self.image.attached, force_all=True)
         self.command = in_subdirectory(self.files.start, self.command)
 
     def _check_values(self, script: Script | None) -> None:

@@ -504,6 +504,12 @@ OPTIONS = (
         field=None,
     ),
     Option(
+        "rebuild",
+        help="Build the image afresh, with the newest versions that its files allow.",
+        kind=bool,
+        field=None,
+    ),
+    Option(
         "cpu",
         "CORES",
         help="The number of cores to request.",
