@@ -22,7 +22,8 @@ from hostd.runner.project import git_access
 from hostd.runner.project.step import StepError, say
 from hostd.shared.package_sources import UNREACHABLE, Source, shown_name
 
-SOURCES_MAX = 200
+SOURCES_MAX = 300
+"""As in ``hostd/model/pins.py``."""
 _AT_ONCE = 8
 _SDK_LOCK = Path("/.uv/uv.lock")
 
@@ -34,12 +35,16 @@ def main() -> None:
     sources = [Source(**each) for each in order["pins"]]
     given = sys.stdin.buffer.read() if order["reads_input"] else None
     env = dict(os.environ)  # A project's program sets its own access up.
+    advice = ""
     try:
         git_access.configure(json.loads(given or "{}").get("known_hosts"))
+    except StepError as error:  # A step of the SDK may mean something else by that variable.
+        advice = f" ({error})"
+    try:
         if all(each.content for each in sources):
             sys.exit(_run(sources, env, given, copies_all=copies_all))
-        _look_up(sources)
-    except (SourceError, StepError, OSError) as error:
+        _look_up(sources, advice)
+    except (SourceError, OSError) as error:
         say(f"hostd: {error}")
         sys.exit(1)
 
@@ -49,7 +54,7 @@ def _expanded(source: Source) -> Source:
     return source._replace(address=repositories.expanded(source.address), revision=revision)
 
 
-def _look_up(sources: Sequence[Source]) -> None:
+def _look_up(sources: Sequence[Source], advice: str) -> None:
     """Print a line for each source, and then for those that their packages declare in turn."""
     if any(each.revision is not None for each in sources) and not shutil.which("git"):
         return  # The client asks again in an image that has git.
@@ -59,7 +64,7 @@ def _look_up(sources: Sequence[Source]) -> None:
     with ThreadPoolExecutor(_AT_ONCE) as pool:
         while pending := found[done:SOURCES_MAX]:
             for source, (content, problem, more) in zip(pending, pool.map(_resolved, pending)):
-                line = {"number": done, "content": content, "problem": problem}
+                line = {"number": done, "content": content, "problem": problem and problem + advice}
                 if done >= len(sources):
                     line["source"] = source
                 sys.stdout.write(f"hostd-pin {json.dumps(line)}\n")

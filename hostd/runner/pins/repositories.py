@@ -82,14 +82,15 @@ def read_commit(source: Source) -> Commit:
     key = [source.address, source.content, source.subdirectory]
     if (noted := notes.read(key)) is not None:
         return Commit(noted[0], [Source(*each) for each in noted[1]])
+    # This gives up early on a server that is silent, while a fetch may rightly take long.
+    git("ls-remote", "--", source.address, "HEAD", timeout_s=ASK_TIMEOUT_S)
     with tempfile.TemporaryDirectory(dir=notes.CACHE if notes.CACHE.is_dir() else None) as clone:
         git("init", "-q", "--bare", clone)
         git("-C", clone, "remote", "add", "--", "origin", source.address)
         fetch = ("-C", clone, "fetch", "-q", "--filter=blob:none")
         try:
-            git(*fetch, "--depth=1", "origin", source.content, timeout_s=10 * ASK_TIMEOUT_S)
+            git(*fetch, "--depth=1", "origin", source.content)
         except SourceError:  # The commit is abbreviated, or the server gives only whole branches.
-            git("ls-remote", "--", source.address, "HEAD", timeout_s=ASK_TIMEOUT_S)
             git(*fetch, "--tags", "origin")
         paths = git("-C", clone, "ls-tree", "-rz", "--name-only", source.content).split("\0")
 

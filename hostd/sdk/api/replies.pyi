@@ -1087,6 +1087,7 @@ class JobProvenance(TypedDict):
     git: GitState | None
     image_id: str
     image_names: list[str]
+    sources: dict[str, str]
     mount_paths: list[str]
     volumes: list[VolumeRead]
     unrecorded: list[str]

@@ -25,7 +25,7 @@ _PIP = ["python3", "-m", "pip", "install"]
 _INSTALLS = re.compile(r"\b(?:pip3? +install|uv +(?:add|sync)|poetry +(?:add|install))\b")
 _INCLUDE = re.compile(r"(?m)(?:^|\s)(?:-[rc]\s*|--(?:requirement|constraint)[=\s]+)([^\s:]+)(?!\S)")
 _PACKAGE_FILES = ("pyproject.toml", "setup.py", "setup.cfg")
-_FIND_LINKS = re.compile(r"""find.links|(?:^|\s)-f|format *= *["']flat""", re.MULTILINE)
+_FIND_LINKS = re.compile(r"""find.links|(?:^|\s)-f\b|format *= *["']flat""", re.MULTILINE)
 _TEXT_BYTES_MAX = 64 << 20
 
 
