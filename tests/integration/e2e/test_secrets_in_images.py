@@ -106,12 +106,15 @@ def test_a_private_package_is_installed_and_its_token_is_gone(users, server, opt
     assert places_with_token(ada, record["image_id"]) == []
 
 
-def test_a_failed_build_shows_no_password(users, server):
-    ada, requirement = users[0], f"git+https://ada:{TOKEN}@{server}/missing.git"
+@pytest.mark.parametrize(
+    ("revision", "shown"), [("a1" * 20, "ada:(hidden)@"), ("main", "@main cannot be resolved")]
+)
+def test_a_failed_build_shows_no_password(users, server, revision, shown):
+    ada, requirement = users[0], f"git+https://ada:{TOKEN}@{server}/missing.git@{revision}"
     said = ada.run("submit", "--no-files", "--pip", requirement, "true", status=9).stderr
     for path in ("jobs?all=1", "builds", "events"):
         said += str(ada.client.request("GET", f"/api/v1/{path}"))
-    assert "ada:(hidden)@" in said
+    assert shown in said
     assert TOKEN not in said
 
 
