@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import tempfile
 from pathlib import Path
-from typing import Iterator, MutableMapping
+from typing import Iterator, MutableMapping, Sequence
 
 from hostd.runner.pins import notes
 from hostd.runner.pins.notes import SourceError
-from hostd.runner.pins.repositories import configure
+from hostd.runner.pins.repositories import configure, git
+from hostd.runner.project.on_demand import write_script
 
 UV_VARIABLE = "UV_GIT_LFS"
 FETCH_TIMEOUT_S = 900.0
@@ -32,14 +34,14 @@ _FILTER = {
 }
 
 
-def program_directory() -> str:
-    """Return where git-lfs is. The image's own comes first, and the other stays out of the image.
+def _program() -> str:
+    """Return the path of git-lfs. One that must be fetched stays out of the image.
 
     Raises:
         SourceError: the image has none, and apt cannot fetch it.
     """
     if own := shutil.which("git-lfs"):
-        return os.path.dirname(own)
+        return own
     release = Path("/etc/os-release").read_text() if os.path.exists("/etc/os-release") else ""
     system = "-".join(re.findall(r'(?m)^(?:ID|VERSION_ID)="?([\w.]+)', release))
     place = notes.CACHE / f"tool-git-lfs-{system}"
@@ -60,13 +62,25 @@ def program_directory() -> str:
                 ) from None
             with contextlib.suppress(OSError):  # Another build was faster.
                 os.rename(f"{new}/unpacked/usr/bin", place)
-    return str(place)
+    return str(place / "git-lfs")
 
 
-def enable(env: MutableMapping[str, str], directory: str) -> None:
-    """Set git and the installers up, as ``git lfs install`` does on a workstation."""
-    if directory not in env["PATH"].split(":"):
-        env["PATH"] += f":{directory}"
+def enable(env: MutableMapping[str, str], scratch: Path, redirections: Sequence[str]) -> None:
+    """Set git and the installers up, as ``git lfs install`` does on a workstation.
+
+    Args:
+        redirections: the variables of settings that lead git to a copy of a repository. git-lfs
+            does not get them, because the server alone has the files.
+    """
+    # git-lfs joins git's own programs, since a project's step keeps its PATH in the image.
+    programs = scratch / "git-core"
+    programs.mkdir()
+    for each in Path(git("--exec-path").strip()).iterdir():
+        if each.name != "git-lfs":
+            (programs / each.name).symlink_to(each)
+    unset = "".join(f"export {name}=hostd.unused\n" for name in redirections)
+    write_script(programs / "git-lfs", f'{unset}exec {shlex.quote(_program())} "$@"')
+    env["GIT_EXEC_PATH"] = str(programs)
     for key, value in _FILTER.items():
         configure(env, f"filter.lfs.{key}", value)
     env.setdefault(UV_VARIABLE, "1")

@@ -122,20 +122,20 @@ def _run(
     commits = [each for each in sources if each.revision is not None and shutil.which("git")]
     _check_files(files)
     with ThreadPoolExecutor(_AT_ONCE) as pool:
-        with_lfs = {e.address for e, uses in zip(commits, pool.map(_uses_lfs, commits)) if uses}
+        uses_lfs = any(pool.map(_uses_lfs, commits))
         moved = {e.address for e, has in zip(commits, pool.map(_has_moved, commits)) if has}
-    if with_lfs:
-        directory = lfs.program_directory()
-        lfs.enable(env, directory)
-        lfs.enable(os.environ, directory)
     if copies_all:
         moved |= {each.address for each in commits if each.content != each.revision}
     with contextlib.ExitStack() as stack:
-        for address in sorted(moved):
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=notes.CACHE)))
+        scratch.chmod(0o755)
+        redirections = []
+        for number, address in enumerate(sorted(moved)):
             say(f"hostd: {shown_name(address, None)} is read as it was at the submission")
-            copy = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=notes.CACHE)), "git")
             own = [each for each in commits if each.address == address]
-            repositories.redirect(own, copy, env, uses_lfs=address in with_lfs)
+            redirections.append(repositories.redirect(own, scratch / f"{number}.git", env))
+        if uses_lfs:
+            lfs.enable(env, scratch, redirections)
         if " sync --project /.uv " in sys.argv[-1]:
             stack.enter_context(lfs.in_uv_lock(_SDK_LOCK, env))
         status = subprocess.run(sys.argv[1:], env=env, input=given).returncode

@@ -49,11 +49,12 @@ def git(*words: str, timeout_s: float = FETCH_TIMEOUT_S) -> str:
     return done.stdout.decode(errors="replace")
 
 
-def configure(env: MutableMapping[str, str], key: str, value: str) -> None:
-    """Add one of git's settings to an environment."""
+def configure(env: MutableMapping[str, str], key: str, value: str) -> str:
+    """Add one of git's settings to an environment, and return the variable of its key."""
     count = int(env.get("GIT_CONFIG_COUNT") or 0)
     env.update({f"GIT_CONFIG_KEY_{count}": key, f"GIT_CONFIG_VALUE_{count}": value})
     env["GIT_CONFIG_COUNT"] = str(count + 1)
+    return f"GIT_CONFIG_KEY_{count}"
 
 
 def _references(revision: str) -> list[str]:
@@ -108,13 +109,11 @@ def read_commit(source: Source) -> Commit:
     return commit
 
 
-def redirect(
-    sources: Sequence[Source], copy: Path, env: MutableMapping[str, str], *, uses_lfs: bool
-) -> None:
+def redirect(sources: Sequence[Source], copy: Path, env: MutableMapping[str, str]) -> str:
     """Let git read a copy of one repository, in which the names mean their pinned commits.
 
     The installers' own files stay as they are, because pip takes a commit in one requirement and
-    its branch in another for a conflict.
+    its branch in another for a conflict. The result is the variable that has this setting.
     """
     address, inside = sources[0].address, ("-C", str(copy))
     git("clone", "-q", "--mirror", "--", address, str(copy))
@@ -124,16 +123,14 @@ def redirect(
             git(*inside, "cat-file", "-e", source.content)
         except SourceError:  # No branch leads to it any more, but the server may still have it.
             git(*inside, "fetch", "-q", "origin", source.content)
-        if uses_lfs:
-            git(*inside, "lfs", "fetch", "origin", source.content)
         if source.revision != source.content:
             names = _references(source.revision or "")
             name = next((each for each in names if each in existing), names[0])
             git(*inside, "update-ref", name, source.content)
     git(*inside, "config", "uploadpack.allowAnySHA1InWant", "true")
-    configure(env, f"url.{copy.as_uri()}.insteadOf", address)
     # Otherwise these two would find the branch without asking git.
     env.update(UV_NO_GITHUB_FAST_PATH="1", POETRY_SYSTEM_GIT_CLIENT="true")
+    return configure(env, f"url.{copy.as_uri()}.insteadOf", address)
 
 
 def expanded(text: str) -> str:
