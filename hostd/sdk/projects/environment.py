@@ -275,7 +275,9 @@ class Environment:
             return [plans.pip_step(packages, self._here, visible)]
         if sources is None:
             return list(plain)
-        is_local = any(lists.local_path(each.split(" --")[0], self._here) for each in packages)
+        named = [each.split(" --")[0] for each in packages]
+        named += re.findall(r"(?<!\S)(?:-f|--find-links)[= ]+\S+", " ".join(packages))
+        is_local = any(lists.local_path(each, self._here) for each in named)
         is_own = bool(is_local or names & sources.own.keys())
         # Only a project's step offers nvcc, and a job or a function may not build one.
         is_in_work = "HOSTD_CONTAINER_ID" in os.environ

@@ -223,6 +223,9 @@ PROJECTS = {
         "--pip wheels/NAME-1.0-py3-none-any.whl",
         "pip install -f wheels NAME",
     ),
+    "find-links as an option": Project(
+        Study.build_wheel, {}, "--pip 'NAME --find-links wheels'", "pip install -f wheels NAME"
+    ),
     "rebuilt archive": Project(Study.build_sdist, listed(*FOUND)),
     "rebuilt archive for pip": Project(Study.build_sdist, listed("--no-index", *FOUND)),
     "wheel in a setup": Project(
@@ -394,7 +397,7 @@ def test_a_late_build_gets_the_commit_of_its_submission(study, method, revision)
     wanted = f"{study.name} @ git+{study.git}@{revision}".removesuffix("@")
     step = getattr(hostd.Image.debian_slim(), method)(wanted).steps[-1]
     last = built_with_pin(study, step, address=study.git, revision=revision, content=first)
-    assert last["kind"] == "done", last
+    assert last["kind"] == "done", str(last["problem"])
     assert study.in_image(last["image_id"]) == {**edition("old"), "table.csv": "old,1\n"}
 
 

@@ -76,7 +76,12 @@ def test_a_line_of_a_list_gives_its_source(line, sources):
     [
         ({"requirements.txt": "-r more/a.txt", "more/a.txt": BRANCH}, [MAIN]),
         ({"environment.yml": f"dependencies:\n  - pip:\n    - {BRANCH}\n"}, [MAIN]),
-        ({"setup.py": f"from setuptools import setup\nsetup(name='a', install_requires=['{BRANCH}'])"}, [MAYBE]),
+        (
+            {
+                "setup.py": f"from setuptools import setup\nsetup(name='a', install_requires=['{BRANCH}'])"
+            },
+            [MAYBE],
+        ),
         ({"pyproject.toml": POETRY}, [Source(GIT, "refs/heads/main")]),
         ({"pixi.toml": f'[pypi-dependencies]\ntext = {{ git = "{GIT}" }}\n'}, [Source(GIT, "")]),
         ({**package("study", "lib"), **package("lib", BRANCH, at="lib")}, [MAYBE]),
