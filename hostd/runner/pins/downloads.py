@@ -9,6 +9,7 @@ import http.client
 import netrc
 import os
 import tempfile
+import urllib.error
 import urllib.request
 from email.utils import parsedate_to_datetime
 from urllib.parse import unquote, urlsplit
@@ -37,6 +38,9 @@ def present(address: str) -> tuple[str, list[Source]]:
             if marks and noted and noted["marks"] == marks:
                 return noted["sha256"], [Source(*each) for each in noted["sources"]]
             sha256, sources = _read(answer)
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise SourceError(str(error)) from None
     except (OSError, ValueError, http.client.HTTPException) as error:
         # The text of an invalid address would repeat it, with its token.
         is_invalid = isinstance(error, (ValueError, http.client.InvalidURL))
