@@ -17,6 +17,7 @@ from hostd.sdk.submission.job_script import SHELL_SUFFIXES, SUFFIXES, Script, Wa
 from hostd.sdk.units import is_utf8
 
 if TYPE_CHECKING:
+    from hostd.sdk.image import Image
     from hostd.sdk.projects.environment import Environment
 
 
@@ -35,7 +36,6 @@ class JobDraft:
 
         The SDK adds ``secrets`` and ``mounts``, with its objects.
         """
-        from hostd.sdk.image import Image
         from hostd.sdk.projects.job_table import with_defaults
         from hostd.sdk.submission.job_directory import DIRECTORY, JobFiles
         from hostd.sdk.submission.job_image import job_image
@@ -81,8 +81,7 @@ class JobDraft:
             self.image = environment.image(self.image, None if options["no_files"] else self.files)
             self.notes += environment.notes
             environment.check_job(f"{' '.join(words)}\n{script.text if script else ''}")
-        if options["rebuild"]:
-            self.image = Image(self.image.steps, self.image.attached, force_all=True)
+        self.image = _afresh(self.image) if options["rebuild"] else self.image
         self.command = in_subdirectory(self.files.start, self.command)
 
     def _check_values(self, script: Script | None) -> None:
@@ -199,6 +198,13 @@ def _environment(
     from hostd.sdk.projects.environment import Environment
 
     return Environment(options, script, warn)
+
+
+def _afresh(image: Image) -> Image:
+    """Return the same image, of which no step comes from the cache."""
+    from hostd.sdk.image import Image
+
+    return Image(image.steps, image.attached, force_all=True)
 
 
 def _image_options(
