@@ -44,7 +44,8 @@ class _GitHandler(BaseHTTPRequestHandler):
         }
         answer = subprocess.check_output(["git", "http-backend"], input=body, env=env, timeout=60)
         length = len(answer.partition(b"\r\n\r\n")[2])
-        self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n%b" % (length, answer))
+        status = b"404 Not Found" if b"Status: 404" in answer[:200] else b"200 OK"
+        self.wfile.write(b"HTTP/1.0 %b\r\nContent-Length: %d\r\n%b" % (status, length, answer))
 
     def do_POST(self):
         self.do_GET()
