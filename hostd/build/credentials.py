@@ -90,9 +90,7 @@ class Credentials:
         for login in {each.text: each for each in logins_in(data)}.values():
             if self._is_ours(login, path):
                 # The offsets in a binary file must stay right.
-                stars = b"*" * (len(login.text) - len(login.bare) - 1)
-                blanked = b"://" + stars + b"@" + login.bare.removeprefix(b"://")
-                data = data.replace(login.text, blanked if is_binary else login.bare)
+                data = data.replace(login.text, login.blanked if is_binary else login.bare)
         return data
 
     def _is_ours(self, login: Login, path: bytes) -> bool:

@@ -1,4 +1,8 @@
-"""Finds the password in an address such as ``https://name:PASSWORD@host``, or a token alone."""
+"""Finds the password in an address such as ``https://name:PASSWORD@host``, or a token alone.
+
+A token in a query counts if it opens a package. Other links must stay whole, because people copy
+them from their logs, as they do with Jupyter's.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,15 @@ _LOGIN = re.compile(
     rb"(?::(?!\d{1,5}[?#,;&|'])(?P<password>[^\x00-\x20\x7f/\"<>]*))?"
     rb"@(?!sha256:)(?P<host>[\w.\[${-]+)"
 )
+_WITH_QUERY = re.compile(
+    rb"://(?P<path>[^\x00-\x20\x7f\"'<>?#]{1,2000})\?[^\x00-\x20\x7f\"'<>#;,\\]*"
+)
+_PACKAGE = re.compile(rb"(?:\.whl|-\d+\.\d[^/]*\.(?:tar\.gz|zip))$")
+_PARAMETER = re.compile(
+    rb"(?i)(?<=[?&])(?P<name>[\w-]{0,40}(?:token|key|sig|signature|secret|password))=(?P<value>[^&)]{8,})"
+)
+_OF_GITLAB = (b"private_token", b"job_token")
+"""These are a person's or a pipeline's credentials, whatever the address leads to."""
 _PLACEHOLDER = re.compile(rb"\$\w+|\$?\{[^{}]*\}+|\$\(.*\)|%\(?\w*\)?s|\*+|\(hidden\)")
 _TOKEN = re.compile(rb"[\w.%=+~-]{16,}|(?=.*\d)[\w.%=+~-]{8,}")
 _NO_PASSWORD = (None, b"", b"x-oauth-basic")
@@ -31,15 +44,37 @@ class Login(NamedTuple):
     password: bytes
     """The confidential part, as it is written."""
     text: bytes
-    """The address from ``://`` to the end of its host's name."""
+    """The address from ``://`` to the end of its host's name, or the parameter of a query."""
     bare: bytes
     """The same without the credentials."""
+
+    @property
+    def blanked(self) -> bytes:
+        """The text at its full length, with stars in place of the credentials."""
+        count = len(self.text) - len(self.bare)
+        if not self.text.startswith(b"://"):
+            return self.bare + b"*" * count
+        return b"://" + b"*" * (count - 1) + b"@" + self.bare[len(b"://") :]
 
 
 def logins_in(data: bytes) -> Iterator[Login]:
     """Yield the credentials of all addresses. A reference such as ``${TOKEN}`` is none."""
-    if b"@" not in data:  # This is much faster than the pattern, and most output has no address.
-        return
+    # These tests are much faster than the patterns, and most output has no address.
+    if b"@" in data:
+        yield from _before_hosts(data)
+    if b"?" in data and b"://" in data:
+        yield from _in_queries(data)
+
+
+def _in_queries(data: bytes) -> Iterator[Login]:
+    for address in _WITH_QUERY.finditer(data):
+        for found in _PARAMETER.finditer(data, address.end("path"), address.end()):
+            counts = found["name"] in _OF_GITLAB or _PACKAGE.search(address["path"])
+            if counts and not _PLACEHOLDER.fullmatch(found["value"]):
+                yield Login(*found.span("value"), found["value"], found[0], found["name"] + b"=")
+
+
+def _before_hosts(data: bytes) -> Iterator[Login]:
     for found in _LOGIN.finditer(data):
         part = "password"
         if found["password"] in _NO_PASSWORD:
@@ -55,6 +90,6 @@ def logins_in(data: bytes) -> Iterator[Login]:
 def hide_passwords(text: str) -> str:
     """Return a text in which no address shows its password."""
     data = text.encode(errors="surrogatepass")
-    for login in reversed(list(logins_in(data))):
+    for login in sorted(logins_in(data), reverse=True):
         data = data[: login.start] + HIDDEN.encode() + data[login.end :]
     return data.decode(errors="surrogatepass")

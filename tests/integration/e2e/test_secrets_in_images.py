@@ -15,6 +15,7 @@ from tests.etcd import make_certificates
 from tests.support.addresses import addresses_on_a_device
 from tests.support.git_servers import add_repository, https_server
 from tests.support.job_users import User
+from tests.support.package_servers import package_server, write_wheel
 from tests.support.projects import renaming_package, write_files
 
 pytestmark = pytest.mark.whole_image
@@ -116,6 +117,18 @@ def test_a_failed_build_shows_no_password(users, server, revision, shown):
         said += str(ada.client.request("GET", f"/api/v1/{path}"))
     assert shown in said
     assert TOKEN not in said
+
+
+def test_a_token_in_a_wheels_query_is_used_and_then_gone(users, address, tmp_path):
+    ada = users[0]
+    write_wheel(tmp_path, "kit", "new")
+    with package_server(tmp_path, address) as files:
+        wheel = f"kit @ {files.url}/kit-1.0-py3-none-any.whl?private_token={TOKEN}"
+        job = ada.finish("--no-files", "--pip", wheel, "python", "-c", "import kit").object_id
+        assert all(TOKEN in each for each in files.asked)
+    record = ada.json("job", "show", job)
+    assert TOKEN not in str(record) + ada.run("logs", job).stdout
+    assert places_with_token(ada, record["image_id"]) == []
 
 
 def built_with_secret(user, value, command):

@@ -10,6 +10,7 @@ import pytest
 
 from hostd.runtime.logs.lines import LINE_BYTES_MAX, LineSplitter
 from hostd.runtime.logs.mask import Mask
+from hostd.shared.addresses import hide_passwords
 
 KEY = "tk-3f9a61c07be24d58a1c6"
 ODD = "p@ss w/ö\"rd's\\$7+"
@@ -163,3 +164,21 @@ def test_the_variables_that_a_real_shell_lists_are_masked(shell, value, script):
     done = subprocess.run([shell, "-c", script], env=env, capture_output=True, check=True)
     assert "Lp7w" in done.stdout.decode()
     assert "Lp7w" not in logged({"KEY": value}, done.stdout.decode())
+
+
+@pytest.mark.parametrize(
+    ("address", "is_hidden"),
+    [
+        ("https://files.example/a-1-py3-none-any.whl?sv=2&sig={}&sp=r", True),
+        ("https://files.example/a-1.2.tar.gz?X-Amz-Signature={}#egg=a", True),
+        ("https://git.example/api/v4/files/list.txt/raw?ref=main&private_token={}", True),
+        ("http://127.0.0.1:8888/lab?token={}", False),
+        ("https://bucket.example/results.zip?X-Amz-Signature={}", False),
+    ],
+)
+def test_a_token_in_a_query_is_hidden_if_it_opens_a_package(address, is_hidden):
+    shown = "(hidden)" if is_hidden else "s3cr3t-t0ken"
+    assert (
+        hide_passwords(f"get {address.format('s3cr3t-t0ken')} now")
+        == f"get {address.format(shown)} now"
+    )
