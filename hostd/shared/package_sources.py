@@ -85,6 +85,17 @@ def in_list(text: str) -> list[Source]:
     return [each for line in lines if "://" in line or "@" in line for each in in_requirement(line)]
 
 
+def lists_named_in(text: str) -> list[str]:
+    """Return the files from which a package's build backend may take its dependencies."""
+    return list(dict.fromkeys(re.findall(r"[\w./-]+\.(?:txt|in|pip)\b", text)))
+
+
+def in_possible_list(text: str) -> list[Source]:
+    """Return the sources in a file that may be prose too, so a bare address does not count."""
+    lines = re.findall(r"(?m)^[ \t]*(?:(?:-e\s*)?git\+|[\w.-]+(?:\[.*?])?[ \t]*@).*", text)
+    return optional(in_list("\n".join(lines)))
+
+
 def in_arguments(words: Sequence[str]) -> list[Source]:
     """Return the sources among the arguments of ``pip install``. An index is none."""
     found = []

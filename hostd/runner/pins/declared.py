@@ -6,21 +6,21 @@ import contextlib
 import re
 import sys
 import zipfile
-from typing import IO, Mapping
+from typing import IO, Callable
 
 from hostd.shared import package_sources
 from hostd.shared.package_sources import Source
 
-FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
 
-
-def in_files(texts: Mapping[str, str]) -> list[Source]:
-    """Return the sources in those of ``FILES`` that a package has."""
-    programs = texts.get("setup.py", "") + "\n" + texts.get("setup.cfg", "")
-    project = texts.get("pyproject.toml", "")
+def in_files(text_of: Callable[[str], str]) -> list[Source]:
+    """Return the sources of a package. ``text_of`` reads a file, and is empty for a missing one."""
+    programs = text_of("setup.py") + "\n" + text_of("setup.cfg")
+    project = text_of("pyproject.toml")
     found = package_sources.in_program(programs) + _in_project(project)
     if "requirements" in programs + project:
-        found += package_sources.in_list(texts.get("requirements.txt", ""))
+        found += package_sources.in_list(text_of("requirements.txt"))
+    for name in package_sources.lists_named_in(programs + "\n" + project):
+        found += package_sources.in_possible_list(text_of(name))
     return found
 
 

@@ -8,26 +8,28 @@ import hashlib
 import http.client
 import netrc
 import os
+import re
 import tempfile
 import urllib.error
 import urllib.request
 from email.utils import parsedate_to_datetime
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote, urljoin, urlsplit
 
 from hostd.runner.pins import declared, notes
 from hostd.runner.pins.notes import SourceError
-from hostd.shared.package_sources import Source
+from hostd.shared.package_sources import Source, in_list
 
 SILENCE_S = 30.0
 LARGE_BYTES = 16 << 20
 """A smaller file is fetched each time. For a larger one, the server's headers are believed."""
 _SETTLED_S = 60.0
 """A younger file may change again without getting another date (RFC 9110, 8.8.2.2)."""
+_LIST_BYTES_MAX = 4 << 20
 _INDEXES = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "UV_INDEX_URL", "UV_DEFAULT_INDEX")
 
 
 def present(address: str) -> tuple[str, list[Source]]:
-    """Return the SHA-256 of a file, and the sources that it declares if it is a wheel.
+    """Return the SHA-256 of a file, and the sources that it declares if it is a wheel or a list.
 
     Raises:
         SourceError: the file cannot be fetched.
@@ -37,7 +39,7 @@ def present(address: str) -> tuple[str, list[Source]]:
             marks, noted = _marks(answer.headers), notes.read(address)
             if marks and noted and noted["marks"] == marks:
                 return noted["sha256"], [Source(*each) for each in noted["sources"]]
-            sha256, sources = _read(answer)
+            sha256, sources = _read(answer, address)
     except urllib.error.HTTPError as error:
         error.close()
         raise SourceError(str(error)) from None
@@ -51,7 +53,7 @@ def present(address: str) -> tuple[str, list[Source]]:
     return sha256, sources
 
 
-def _read(answer: http.client.HTTPResponse) -> tuple[str, list[Source]]:
+def _read(answer: http.client.HTTPResponse, address: str) -> tuple[str, list[Source]]:
     hasher = hashlib.sha256()
     with tempfile.TemporaryFile(dir=notes.CACHE if notes.CACHE.is_dir() else None) as file:
         for piece in iter(lambda: answer.read(1 << 20), b""):
@@ -59,7 +61,19 @@ def _read(answer: http.client.HTTPResponse) -> tuple[str, list[Source]]:
             file.write(piece)
         if answer.length:
             raise SourceError("the server has sent only a part of the file")
+        file.seek(0)
+        head = file.read(_LIST_BYTES_MAX)
+        if len(head) < _LIST_BYTES_MAX and b"\0" not in head:
+            return hasher.hexdigest(), _in_list(head.decode("utf-8-sig", "replace"), address)
         return hasher.hexdigest(), declared.in_wheel(file)
+
+
+def _in_list(text: str, address: str) -> list[Source]:
+    """Return the sources of a list, with the lists that it includes from its own server."""
+    names = re.findall(
+        r"(?m)^\s*(?:-[rc]\s*|--(?:requirement|constraint)[=\s]+)([^\s:]+)(?!\S)", text
+    )
+    return [*in_list(text), *(Source(urljoin(address, each)) for each in names)]
 
 
 def _marks(headers: http.client.HTTPMessage) -> list[str]:

@@ -99,12 +99,14 @@ def read_commit(source: Source) -> Commit:
             return git("-C", clone, "cat-file", "blob", f"{source.content}:{path}")
 
         attributes = [each for each in paths if posixpath.basename(each) == ".gitattributes"]
-        own = {
-            e: posixpath.normpath(posixpath.join(source.subdirectory, e)) for e in declared.FILES
-        }
-        texts = {name: text_of(path) for name, path in own.items() if path in paths}
+
+        def own_text(name: str) -> str:
+            path = posixpath.normpath(posixpath.join(source.subdirectory, name))
+            return text_of(path) if path in paths else ""
+
+        sources = declared.in_files(own_text)
         uses_lfs = any("filter=lfs" in text_of(each) for each in attributes)
-    commit = Commit(uses_lfs, declared.in_files(texts))
+    commit = Commit(uses_lfs, sources)
     notes.write(key, commit)
     return commit
 

@@ -216,8 +216,13 @@ class _Reader:
         elif name.endswith((".toml", ".py", ".cfg")):
             self._add(_declared(name, text), is_required=is_required)
             # A build backend may take the dependencies from such a list.
-            for each in re.findall(r"[\w./-]*requirements[\w./-]*\.(?:txt|in)", text):
-                self.file(self.path(each, beside), is_required=False)
+            for each in package_sources.lists_named_in(text):
+                if "requirements" in each:
+                    self.file(self.path(each, beside), is_required=False)
+                elif name in _PACKAGE_FILES:
+                    self._found += package_sources.in_possible_list(
+                        self._text(self.path(each, beside))
+                    )
         elif "@EXPLICIT" not in text:
             lines = _pip_lines(path, text) if name.endswith((".yml", ".yaml")) else text
             self._add(package_sources.in_list(lines), is_required=is_required)

@@ -5,7 +5,8 @@ import os
 
 import pytest
 
-from hostd.runner.pins import downloads, notes
+from hostd.runner.pins import declared, downloads, notes
+from hostd.shared.package_sources import Source
 from tests.support.package_servers import FIXED_TIME, package_server
 
 
@@ -47,3 +48,22 @@ def test_a_missing_file_is_reported_without_its_token(server):
     with pytest.raises(notes.SourceError, match="404") as caught:
         downloads.present(address)
     assert "s3cret" not in str(caught.value)
+
+
+def test_a_list_at_an_address_names_further_sources(server):
+    text = "idna==3.6\r\n-r more/b.txt\r\nsix @ git+https://git.example/six.git@main\r\n"
+    (server.root / "a.txt").write_text(text, encoding="utf-8-sig")
+    assert downloads.present(f"{server.url}/a.txt")[1] == [
+        Source("https://git.example/six.git", "main"),
+        Source(f"{server.url}/more/b.txt"),
+    ]
+
+
+def test_a_dependency_may_keep_its_own_in_a_list_of_any_name():
+    files = {
+        "setup.py": "setup(install_requires=read('deps.txt'), license=read('LICENSE.txt'))",
+        "deps.txt": "six @ git+https://git.example/six.git@main",
+        "LICENSE.txt": "See\n  https://licenses.example/a\nor pip install git+https://a.example/b",
+    }
+    found = declared.in_files(lambda name: files.get(name, ""))
+    assert [each[:2] for each in found] == [("https://git.example/six.git", "main")]

@@ -82,6 +82,15 @@ def test_a_line_of_a_list_gives_its_source(line, sources):
             },
             [MAYBE],
         ),
+        (
+            {
+                "setup.py": "from setuptools import setup\n"
+                "setup(name='a', install_requires=read('deps.txt'), license=read('LICENSE.txt'))",
+                "deps.txt": BRANCH,
+                "LICENSE.txt": "See\n  https://licenses.example/a\n",
+            },
+            [MAYBE],
+        ),
         ({"pyproject.toml": POETRY}, [Source(GIT, "refs/heads/main")]),
         ({"pixi.toml": f'[pypi-dependencies]\ntext = {{ git = "{GIT}" }}\n'}, [Source(GIT, "")]),
         ({**package("study", "lib"), **package("lib", BRANCH, at="lib")}, [MAYBE]),
