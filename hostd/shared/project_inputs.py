@@ -19,7 +19,7 @@ LOOKUPS_MAX = 50
 # Most inputs are paths from the project's root. The others begin with a slash.
 PROGRAMS_INPUT = "/programs"
 """This input stands for which of the other inputs are executable files."""
-_KIND, _NAMES = "/kind/", "/names/"
+_KIND, _NAMES, _NEWER = "/kind/", "/names/", "/newer/"
 
 
 class Entry(NamedTuple):
@@ -28,6 +28,7 @@ class Entry(NamedTuple):
     mode: int
     target: Optional[str]
     """A file has none."""
+    mtime_ns: int = 0
 
 
 def kind_input(path: str) -> str:
@@ -41,6 +42,11 @@ def kind_input(path: str) -> str:
 def names_input(pattern: str) -> str:
     """Return the input for the paths that match a pattern, in which ``*`` includes slashes."""
     return _NAMES + pattern
+
+
+def newer_input(path: str) -> str:
+    """Return the input for which of the other inputs are files that are newer than this one."""
+    return _NEWER + path
 
 
 def sent_form(digest: str | None, target: str | None) -> str:
@@ -71,6 +77,11 @@ def facts_of(inputs: Sequence[str], entries: Mapping[str, Entry]) -> dict[str, s
             found[each] = digest_of(sorted(set(programs)))
         elif each.startswith(_KIND):
             found[each] = kinds.get(each, "")
+        elif each.startswith(_NEWER):
+            own = entries.get(each[len(_NEWER) :])
+            files = (e for e in inputs if e in entries and entries[e].target is None)
+            newer = {e for e in files if own is not None and entries[e].mtime_ns > own.mtime_ns}
+            found[each] = digest_of(sorted(newer))
         elif each.startswith(_NAMES):
             pattern = each[len(_NAMES) :]
             found[each] = digest_of(sorted(e for e in entries if fnmatch.fnmatchcase(e, pattern)))

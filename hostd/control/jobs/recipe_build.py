@@ -6,7 +6,7 @@ that a client builds itself, so each finds the other's results in the cache.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -87,7 +87,7 @@ class RecipeBuild:
             assert self.last is not None
             report = self.last.report
             assert report is not None, "the last step is a project's"
-            present = _digests(list(report.inputs), files)
+            present = _digests(list(report.inputs), files, times_ns or {})
             if present == report.inputs or (step.files is not None and self.last.summary.is_news):
                 self.log.add(JobBuildEvent(report=report))
                 return image
@@ -134,10 +134,14 @@ def _ending_with(request: BuildRequest, steps: Sequence[Step]) -> BuildRequest:
     return replace(request, recipe=Recipe(steps=[*request.recipe.steps[:-1], *steps]))
 
 
-def _digests(paths: Sequence[str], files: Sequence[SourceFile]) -> dict[str, str]:
+def _digests(
+    paths: Sequence[str], files: Sequence[SourceFile], times_ns: Mapping[str, int]
+) -> dict[str, str]:
     digests = {each.path.removeprefix("/"): each.digest for each in files}
     entries = {
-        each.path.removeprefix("/"): None if each.kind == "dir" else Entry(each.mode, each.target)
+        each.path.removeprefix("/"): None
+        if each.kind == "dir"
+        else Entry(each.mode, each.target, times_ns.get(each.path, 0))
         for each in files
     }
     return input_digests(paths, entries, digests.get)

@@ -16,6 +16,9 @@ MAKEFILE = re.compile(r"(?i)(^|/)(gnu)?makefile(\.\w+)?$|\.(mk|make|d|ninja)$")
 _TIME_TEST = re.compile(r"\s-(nt|ot|newer)\s|\bgetmtime\b|\bst_mtime")
 _SCRIPT_SUFFIXES = (".sh", ".bash", ".py")
 _WORD = re.compile(r"[\w.+*%?-]+")
+_RULE_HEAD = re.compile(r"(?m)^([^:=\n]+):(?!:?=)")
+_COMPILED = (b"\x7fELF", b"!<arch>", b"\xcf\xfa\xed\xfe")
+"""Linux's programs and object files, static libraries, and those of macOS begin like this."""
 _BUILT_IN_SOURCES = (".c", ".cc", ".cpp", ".C", ".f", ".F", ".s", ".S", ".l", ".y")
 
 
@@ -41,6 +44,26 @@ def compared_files(source: Path, files: Sequence[str], read: Sequence[str]) -> l
 
     known = set(read)
     return [path for path in files if path not in known and is_named(os.path.basename(path))]
+
+
+def possible_products(source: Path, files: Sequence[str]) -> list[str]:
+    """Return those of a step's files that its makefiles may have taken to be up to date.
+
+    Such a file is the target of a rule, or is compiled, since a variable may name the target.
+    """
+    makefiles = [source / path for path in files if MAKEFILE.search(path)]
+    heads = [head for each in makefiles for head in _RULE_HEAD.findall(_rules_in(each))]
+    words = {word for head in heads for word in _WORD.findall(head)}
+    patterns = [word.replace("%", "*") for word in words if re.search(r"%.*\w|\w.*%", word)]
+
+    def is_product(path: str) -> bool:
+        name = os.path.basename(path)
+        if name in words or any(fnmatch.fnmatchcase(name, each) for each in patterns):
+            return True
+        with (source / path).open("rb") as file:
+            return file.read(8).startswith(_COMPILED)
+
+    return list(filter(is_product, files)) if makefiles else []
 
 
 def _rules_in(path: Path) -> str:

@@ -26,10 +26,10 @@ from hostd.runner.project import (
 )
 from hostd.runner.project.built_wheels import BuiltWheels
 from hostd.runner.project.checkout import Checkout
-from hostd.runner.project.compared_files import compared_files
+from hostd.runner.project.compared_files import compared_files, possible_products
 from hostd.runner.project.cuda_builds import CudaBuilds
 from hostd.runner.project.step import Step, StepError, say
-from hostd.shared.project_inputs import PROGRAMS_INPUT, facts_of, kind_input
+from hostd.shared.project_inputs import PROGRAMS_INPUT, facts_of, kind_input, newer_input
 
 _TOOLS = {
     "uv": python_tools.with_uv,
@@ -109,6 +109,9 @@ def _facts(step: Step, checkout: Checkout, inputs: list[str], made: list[str]) -
     read = [path for path in inputs if path in entries]
     further = [PROGRAMS_INPUT, *unopened_inputs.followed_links(source, entries, read)]
     further += map(kind_input, made)
+    # A touch of a source must rebuild a product that the step has found up to date.
+    files, rebuilt = [path for path in read if entries[path].target is None], set(made)
+    further += (newer_input(e) for e in possible_products(source, files) if e not in rebuilt)
     if step.plan["tool"] == "setup":
         directory = os.path.relpath(step.directory, step.root)
         listed = set(checkout.listed_directories())

@@ -30,7 +30,10 @@ def entries_of(source: Path) -> dict[str, Entry]:
             if path.is_symlink():
                 entries[str(path.relative_to(source))] = Entry(0, os.readlink(path))
             elif path.is_file():
-                entries[str(path.relative_to(source))] = Entry(path.stat().st_mode, None)
+                status = path.stat()
+                entries[str(path.relative_to(source))] = Entry(
+                    status.st_mode, None, status.st_mtime_ns
+                )
     return entries
 
 

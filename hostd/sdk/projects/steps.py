@@ -49,6 +49,7 @@ class Sources:
 
     def digests(self, paths: Sequence[str], contents: Contents) -> dict[str, str]:
         """Return the present values for the ``inputs`` of a step's report."""
+        from hostd.sdk.source import times_of
 
         def file_digest(path: str) -> str | None:
             entry = self.entries.get(path)
@@ -56,8 +57,12 @@ class Sources:
                 return None
             return str(contents.describe([entry])[0]["digest"])
 
+        read = (self.entries[path]._replace(remote=path) for path in paths if path in self.entries)
+        times_ns = times_of(read)
         entries = {
-            path: None if each.kind == "dir" else project_inputs.Entry(each.mode, each.target)
+            path: None
+            if each.kind == "dir"
+            else project_inputs.Entry(each.mode, each.target, times_ns.get(path, 0))
             for path, each in self.entries.items()
         }
         return project_inputs.input_digests(paths, entries, file_digest)

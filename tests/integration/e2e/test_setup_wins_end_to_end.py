@@ -1,6 +1,7 @@
 """A job has what its ``--setup`` has built or installed, and a rerun has what was sent last."""
 
 import json
+import os
 import subprocess
 import zipfile
 
@@ -62,6 +63,16 @@ def test_what_make_builds_takes_the_place_of_the_outdated_upload(submit, hostctl
     assert submit(*options, "cat", "table.out").stdout == "new\n"
     assert submit(*options, "cat", "table.out", files={"table.in": "next\n"}).stdout == "next\n"
     assert hostctl("shell", "--project", *options, "-c", "cat table.out").stdout.strip() == "next"
+
+
+def test_a_touch_rebuilds_what_a_cached_make_has_found_up_to_date(submit, hostctl, tmp_path):
+    write_outdated_table(tmp_path)
+    words = ("--apt", "make", "--setup", "make", "cat", "table.out")
+    os.utime(tmp_path / "table.in", (1_000, 1_000))
+    assert submit(*words).stdout == "old\n"  # As on a plain machine.
+    assert "(cached)" in submit(*words).stderr
+    os.utime(tmp_path / "table.out", (999, 999))
+    assert submit(*words).stdout == "new\n"
 
 
 def test_a_job_has_the_directory_that_its_setups_leave_on_a_plain_machine(submit, tmp_path):
