@@ -36,8 +36,12 @@ async function open(place, path, request, end) {
   const socket = new WebSocket(socketURL(path));
   socket.binaryType = "arraybuffer";
   const text = new TextEncoder();
+  /** @type {(string | Uint8Array<ArrayBuffer>)[]} What is typed while the socket connects. A command without its first letters would be another command. */
+  const early = [];
+  const send = (/** @type {string | Uint8Array<ArrayBuffer>} */ message) => (socket.readyState === WebSocket.CONNECTING ? early.push(message) : socket.readyState === WebSocket.OPEN && socket.send(message));
   socket.onopen = () => {
     socket.send(JSON.stringify({ args: SHELL, tty: true, rows: terminal.rows, columns: terminal.cols, env: { TERM: "xterm-256color" }, ...request }));
+    early.splice(0).forEach(send);
     terminal.focus();
   };
   socket.onmessage = ({ data }) => {
@@ -46,7 +50,7 @@ async function open(place, path, request, end) {
     end(problem ? problem.detail : `The shell ended with status ${exit_code}.`);
   };
   socket.onclose = () => end("The connection is closed.");
-  terminal.onData((/** @type {string} */ typed) => socket.readyState === WebSocket.OPEN && socket.send(new Uint8Array([0, ...text.encode(typed)])));
+  terminal.onData((/** @type {string} */ typed) => send(new Uint8Array([0, ...text.encode(typed)])));
   terminal.onResize((/** @type {any} */ { rows, cols }) => socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify({ resize: [rows, cols] })));
   const watch = new ResizeObserver(() => fit.fit());
   watch.observe(place);
