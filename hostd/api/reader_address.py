@@ -96,7 +96,8 @@ class ReaderAddresses:
         if reader.is_workspace and not (listen and is_beyond_loopback(listen)):
             return (
                 f"port {port} is open on a host's loopback only, which a workspace cannot reach:"
-                f" ask an admin to {OPEN_THE_WEB}, and to list it in runtime.open_addresses"
+                f" ask an admin to {OPEN_THE_WEB}, and to list it with"
+                " hostctl cluster set runtime.open_addresses"
             )
         if (listen and is_beyond_loopback(listen)) or (is_here and not reader.is_remote):
             return ""

@@ -44,6 +44,7 @@ from hostd.runtime.host_access import offered
 from hostd.runtime.host_share import outside_bytes
 from hostd.runtime.load import Loads
 from hostd.runtime.meter import Meter
+from hostd.runtime.network import open_addresses
 from hostd.runtime.network.site_network import proxy_environment
 from hostd.runtime.saving.pending import PendingSaves
 from hostd.runtime.volumes.committing_volume import VolumeParts
@@ -71,6 +72,9 @@ def make_runtime(state: State) -> Runtime:
         proxies=proxy_environment(state.config, os.environ),
     )
     runtime.site.read_packages = partial(read_package_settings, state.config)
+    runtime.site.is_guest = state.lab is not None
+    if state.settings.follows(open_addresses.SETTING):
+        runtime.site.read_setting = partial(state.settings.present_value, open_addresses.SETTING)
     runtime.network.restored = partial(_note_restored, state)
     runtime.network.gateway_port = MIRROR_PORT if state.config.cache.models else None
     return runtime

@@ -408,6 +408,7 @@ class Allocation:
         No kind of work does any of this itself. Variables that the work has set always win.
         """
         host = self._host
+        await host.runtime.follow_open_addresses()
         if setup.site == "all" and host.caches is not None and self.held.kind != "build":
             spec = await host.caches.equip(self, setup, spec, workload)
         return await finish_in_thread(lambda: self._sized(setup, self._with_site(setup, spec)))

@@ -152,7 +152,9 @@ class Runtime:
             is_router=config.host_is_router,
         )
         self.site = SiteNetwork(config, proxies or {})
-        self.refusals = Refusals(self._network)
+        self.refusals = Refusals(self._network, self.site.how_to_open)
+        self._opening = asyncio.Lock()
+        self._opened_for = self.site.setting
         self._orphans = OrphanReaper()
         self.shim = Shim(run_dir, outlive_s=config.outlive_s)
         self.lock_trap = LockTrap(run_dir)
@@ -271,6 +273,7 @@ class Runtime:
         for look in itertools.count(1):
             await asyncio.sleep(REFUSALS_EVERY_S)
             await self.refusals.look()
+            await self.follow_open_addresses()
             every_s = RESOLVE_AGAIN_S if self.site.unresolved else RESOLVE_EVERY_S
             if look % (every_s // REFUSALS_EVERY_S) == 0:
                 await self.site.refresh_packages()
@@ -278,14 +281,26 @@ class Runtime:
             elif self.site.have_hosts_changed:
                 await self._open_servers()
 
+    async def follow_open_addresses(self) -> None:
+        """Bring the firewall up to date, if an admin has changed ``runtime.open_addresses``."""
+        if self.site.read_setting and await self.site.read_setting() != self._opened_for:
+            await self._open_servers()
+
     async def _open_servers(self) -> None:
-        openings = (*await self.site.openings(), *await self.site.index_openings())
-        try:
-            await self._network.open_servers(
-                tuple(dict.fromkeys(openings)), self.site.lab_addresses()
-            )
-        except OSError as error:
-            log.warning("addresses of open servers not updated", error=str(error))
+        # The servers that are opened to work and those that are closed to sandboxes must come from
+        # one value of the setting, although names are looked up in between.
+        async with self._opening:
+            if self.site.read_setting:
+                self.site.take_setting(await self.site.read_setting())
+            openings = (*await self.site.openings(), *await self.site.index_openings())
+            try:
+                await self._network.open_servers(
+                    tuple(dict.fromkeys(openings)), self.site.lab_addresses()
+                )
+            except OSError as error:
+                log.warning("addresses of open servers not updated", error=str(error))
+            else:
+                self._opened_for = self.site.setting
 
     def _prepare_host(self, kept: Sequence[KeptContainer]) -> tuple[Host, Sequence[KeptContainer]]:
         tree = CgroupTree.read()

@@ -29,16 +29,21 @@ def visit():
 AS_TAB = ("-H", "Sec-Fetch-Mode: navigate")
 
 
+def open_web_ports(lab, *numbers):
+    ports = ", ".join(f"{lab.address(number)}:7902" for number in numbers)
+    lab.hosts[1].hostctl("cluster", "set", "runtime.open_addresses", ports, check=True)
+
+
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     program = tmp_path_factory.mktemp("app") / "board.py"
     program.write_text(PROGRAM)
     made = Lab(2)
-    ports = ", ".join(f"{made.address(number)}:7902" for number in (1, 2))
     for host in made.hosts:
-        host.settings |= {"web.listen": "0.0.0.0:7902", "runtime.open_addresses": ports}
+        host.settings |= {"web.listen": "0.0.0.0:7902"}
     with made:
         made.join_all()
+        open_web_ports(made, 1, 2)
         printed = made.hosts[0].hostctl("deploy", str(program), check=True).stdout
         made.link_path = re.search(r"/web/\S+", printed)[0]
         yield made
@@ -64,3 +69,16 @@ def test_a_tab_is_sent_to_the_web_ui_of_the_host_that_it_has_reached(lab):
 def test_a_function_reaches_its_owners_endpoint_at_the_open_port(lab):
     answer = lab.hosts[0].client().request("POST", "/api/v1/call/main/board/visit", {"wait_s": 55})
     assert answer["result"] == 200
+
+
+def test_an_address_that_is_taken_away_is_closed_to_the_next_job_on_each_host(lab):
+    targets = [(lab.address(number), 7902) for number in (1, 2)]
+    code = f"import socket; print([socket.socket().connect_ex(each) == 0 for each in {targets}])"
+    hosts = lab.hosts[0].client().request("GET", "/api/v1/hosts")["items"]
+    submit = ("-q", "submit", "--no-files", "--wait", "--host")
+    open_web_ports(lab, 2)
+    try:
+        done = [lab.hosts[0].hostctl(*submit, e["name"], "python3", "-c", code) for e in hosts]
+    finally:
+        open_web_ports(lab, 1, 2)
+    assert ["[False, True]" in each.stdout for each in done] == [True, True], done

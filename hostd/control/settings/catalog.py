@@ -13,6 +13,7 @@ from hostd.config import Config, known_keys, with_values
 from hostd.control.settings.descriptions import plain_description
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConfigError, InvalidError
+from hostd.runtime.network import open_addresses
 from hostd.shared.units import DAY, parse_duration
 
 HIDDEN = "(hidden)"
@@ -76,6 +77,7 @@ SETTINGS = {
     "mail.security": Setting(part_of=_MAIL),
     "mail.user": Setting(requires="mail.password", part_of=_MAIL),
     "mail.password": Setting(is_secret=True, requires="mail.user", part_of=(*_MAIL, "mail.user")),
+    "runtime.open_addresses": Setting(is_for_workers=True),
     "slurm.partitions": Setting(),
     "slurm.qos": Setting(),
     "api.callback_networks": Setting(),
@@ -175,6 +177,7 @@ def checked(key: str, text: str, lab: Mapping[str, str]) -> str:
     try:
         config = with_values(Config(), values, source="the new value")
         site_of(config.slurm)
+        open_addresses.parse(config.runtime.open_addresses)
     except ConfigError as error:
         hint = error.hint or f"{key}: {plain_description(key)}"
         raise InvalidError(str(error).removeprefix("the new value: "), hint=hint) from None

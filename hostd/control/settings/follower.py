@@ -100,6 +100,15 @@ class SettingsFollower:
         view = await self.refresh()
         return None if view.unreported else int(view.longest_retention(key))
 
+    def follows(self, key: str) -> bool:
+        """Return whether this host takes a setting from the lab. A guest takes none."""
+        return not is_guest(self._host_id) and key not in overrides_of(self._own)
+
+    async def present_value(self, key: str) -> str:
+        """Return a setting as this host's copy of the state has it now, ahead of the next check."""
+        row = (await self._store.settings.all()).get(key)
+        return DEFAULTS[key] if row is None or row.value is None else row.value
+
     async def findings(self) -> list[DoctorCheck]:
         """Return what ``doctor`` says. A guest does not know the lab's settings."""
         return [] if is_guest(self._host_id) else (await self.refresh()).findings()

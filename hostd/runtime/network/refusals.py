@@ -20,7 +20,7 @@ EXPLAINED_MAX = 10
 """Destinations that are explained to one container: a scan must not fill its log."""
 GENERAL_HINT = (
     "containers reach the internet, but no private address and not their host, unless an admin has"
-    f" listed it in the setting {SETTING}"
+    f" opened it with: hostctl cluster set {SETTING} NAME:PORT"
 )
 Listener = Callable[[str, str], None]
 """Is called with the address and the port of a refused connection."""
@@ -29,8 +29,9 @@ Listener = Callable[[str, str], None]
 class Refusals:
     """The containers that listen for refusals. Everything runs on the event loop."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, how_to_open: Callable[[str], str]) -> None:
         self._network = network
+        self._how_to_open = how_to_open
         self._listeners: dict[str, Listener] = {}
         self._may_have_unread = False
 
@@ -71,16 +72,15 @@ class Refusals:
             if len(explained) < EXPLAINED_MAX:
                 explained.add((address, port))
                 is_neighbour = block is not None and network.subnet_of(block)
-                notify(_explanation(f"{address}:{port}", is_neighbour=is_neighbour))
+                notify(self._explanation(f"{address}:{port}", is_neighbour=is_neighbour))
 
         return explain
 
-
-def _explanation(target: str, *, is_neighbour: bool) -> str:
-    refused = f"the firewall refused a connection to {target}"
-    if is_neighbour:
-        return f"{refused}, because containers reach neither each other nor their gateway"
-    return (
-        f"{refused}, because private addresses and the host are closed to containers;"
-        f' an admin can open it by adding "{target}" to the setting {SETTING} of this host'
-    )
+    def _explanation(self, target: str, *, is_neighbour: bool) -> str:
+        refused = f"the firewall refused a connection to {target}"
+        if is_neighbour:
+            return f"{refused}, because containers reach neither each other nor their gateway"
+        return (
+            f"{refused}, because private addresses and the host are closed to containers;"
+            f" {self._how_to_open(target)}"
+        )

@@ -8,7 +8,8 @@ address without its password, and the firewall leads it to ``sandbox/proxy_relay
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+import shlex
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -51,6 +52,11 @@ class SiteNetwork:
             ConfigError: ``runtime.open_addresses`` or ``runtime.ca_bundle`` cannot be used.
         """
         self.servers = open_addresses.parse(config.open_addresses)
+        self.setting = config.open_addresses
+        """The text of ``runtime.open_addresses`` from which ``servers`` was read."""
+        self.read_setting: Callable[[], Awaitable[str]] | None = None
+        """Returns the lab's present value of that setting. None if this host has its own."""
+        self.is_guest = False
         self._subnet = config.subnet
         self._ca_bundle = Path(config.ca_bundle) if config.ca_bundle else None
         if self._ca_bundle is not None and not self._ca_bundle.is_file():
@@ -59,7 +65,6 @@ class SiteNetwork:
         self.proxies = {name: given[name] for name in PROXIES if given.get(name)}
         self._no_proxy = given.get(NO_PROXY, "")
         self._proxy_entries = [each for url in self.proxies.values() for each in _entries(url)]
-        self._entries = [*self.servers, *self._proxy_entries]
         self.read_hosts: Callable[[], frozenset[str]] = frozenset
         """Returns the names or addresses at which the lab's hosts reach each other."""
         self._hosts = frozenset[str]()
@@ -67,6 +72,27 @@ class SiteNetwork:
         self.packages = PackageSettings()
         self.read_packages: Callable[[], PackageSettings] = PackageSettings
         """Reads the host's present settings. Blocks."""
+
+    @property
+    def _entries(self) -> list[OpenAddress]:
+        return [*self.servers, *self._proxy_entries]
+
+    def take_setting(self, text: str) -> None:
+        """Replace the open servers with those of a new value of ``runtime.open_addresses``."""
+        self.servers, self.setting = open_addresses.parse(text), text
+
+    def how_to_open(self, target: str) -> str:
+        """Return the advice for a user whose container was refused ``ADDRESS:PORT``."""
+        if self.is_guest:
+            return "the servers that an admin opens are open on the lab's own hosts only"
+        if self.read_setting is None:
+            return (
+                f'root can open it by adding "{target}" to the setting {open_addresses.SETTING},'
+                " of which this host has a value of its own"
+            )
+        # The command replaces the whole list, so it repeats what is open already.
+        entries = shlex.quote(",".join((*self.setting.replace(",", " ").split(), target)))
+        return f"an admin can open it with: hostctl cluster set {open_addresses.SETTING} {entries}"
 
     @property
     def unresolved(self) -> list[str]:

@@ -7,6 +7,8 @@ import base64
 import contextlib
 import http.server
 import json
+import re
+import shlex
 
 import pytest
 
@@ -77,21 +79,30 @@ class Proxy(http.server.BaseHTTPRequestHandler):
         pass
 
 
+OPENED = f"mlflow.lab:{OPEN},{HOST}:{OPEN},{PUBLIC_SERVER}:{OPEN}"
+
+
+def open_addresses(daemon, text):
+    daemon.hostctl("cluster", "set", "runtime.open_addresses", text, check=True)
+
+
 @pytest.fixture(scope="module")
 def lab():
-    servers = f"mlflow.lab:{OPEN}, {HOST}:{OPEN}, {PUBLIC_SERVER}:{OPEN}"
     with Site(shares_run=True) as site, contextlib.ExitStack() as stack:
         site.name_addresses.update({"mlflow.lab": LAN, "inner.example": "10.251.0.9"})
         for port in (OPEN, CLOSED, INDEX):
             stack.enter_context(serving(site.world, ("0.0.0.0", port), Echo))
         stack.enter_context(serving(site.host, (HOST, OPEN), Echo))
         stack.enter_context(serving(site.world, (LAN, PROXY), Proxy))
-        daemon = DaemonProcess(shared_data_dir(), **{"runtime.open_addresses": servers})
+        daemon = DaemonProcess(shared_data_dir())
         proxy = f"http://lab:{PASSWORD}@{LAN}:{PROXY}"
         variables = [f"http_proxy={proxy}", f"https_proxy={proxy}", "no_proxy=.uni"]
         variables.append(f"PIP_INDEX_URL=http://mlflow.lab:{INDEX}/simple")
         daemon.prefix = [*site.prefix, "env", *variables]
-        yield stack.enter_context(daemon)
+        stack.enter_context(daemon)
+        open_addresses(daemon, OPENED)
+        yield daemon
+        daemon.hostctl("cluster", "unset", "runtime.open_addresses", check=True)
 
 
 @pytest.fixture(scope="module")
@@ -113,6 +124,20 @@ def test_a_job_reaches_the_opened_servers(lab):
     words = ("-q", "submit", "--no-files", "--wait", "python3", "-c")
     done = lab.hostctl(*words, f"{TOOLS}\nprint(dials(*{SERVERS}))")
     assert "[True, True, True]" in done.stdout
+
+
+def test_the_command_in_a_refusal_opens_a_server_to_jobs_but_to_no_running_sandbox(lab, box):
+    dial = f"dials(({LAN!r}, {OPEN}), ({LAN!r}, {CLOSED}))"
+    words = ("-q", "submit", "--no-files", "--wait", "python3", "-c", f"{TOOLS}\nprint({dial})")
+    refused = lab.hostctl(*words[:-1], f"{TOOLS}\nassert all({dial})")
+    command = re.search(r"hostctl (cluster set .*)", refused.stdout + refused.stderr)[1]
+    try:
+        lab.hostctl(*shlex.split(command), check=True)
+        assert "[True, True]" in lab.hostctl(*words).stdout
+        assert value_in(box, dial) == [False, False]
+    finally:
+        open_addresses(lab, OPENED)
+    assert "[True, False]" in lab.hostctl(*words).stdout
 
 
 def test_a_sandbox_reaches_none_of_them(box):

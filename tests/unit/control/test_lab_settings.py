@@ -100,6 +100,8 @@ def test_wrong_keys_and_values_are_refused_with_the_reason(host, cluster):
         ("store.engine", "etcd", "before it can read"),
         ("api.listen", "127.0.0.1:1", "describes one host"),
         ("runtime.host_directories", "/srv", "own files"),
+        ("runtime.open_addresses", "127.0.0.1:5432", "loopback"),
+        ("runtime.open_addresses", "db.lab:99999", "ports do not exist"),
         ("mail.password_file", "/srv/password", "own files"),
         ("peer.bucket", "/srv", "own files"),
     ]:

@@ -67,3 +67,9 @@ def test_a_proxy_on_the_loopback_is_only_for_work_on_the_hosts_network():
 
 def test_the_admin_can_keep_the_proxy_from_work():
     assert environment("proxy.lab:3128", RuntimeConfig(inherit_proxy=False)) == {}
+
+
+def test_a_guest_does_not_advise_a_command_that_would_open_nothing_there():
+    site = SiteNetwork(RuntimeConfig(), {})
+    site.is_guest = True
+    assert "cluster set" not in site.how_to_open("10.0.0.1:5432")
