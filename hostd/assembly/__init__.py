@@ -115,4 +115,5 @@ class Assembly:
         if state.lab is None:  # A guest answers no other guests.
             state.cluster.offer(self.control.guest_requests.offer)
             state.cluster.offer(self.control.disk_report.offer)
+            state.cluster.offer(self.control.call_records.offer)
             state.cluster.offer(self.control.content_check.offer)

@@ -22,6 +22,7 @@ from hostd.control.access.sharing import Sharing
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.artifacts import Artifacts
+from hostd.control.apps.call_records import CallRecords
 from hostd.control.apps.call_retries import CallRetries
 from hostd.control.apps.calls import Calls
 from hostd.control.apps.custom_domains import CustomDomains
@@ -113,6 +114,7 @@ from hostd.control.work.homes.jobs import WorkspaceJobs
 from hostd.control.work.index import WorkIndex
 from hostd.control.work.kinds.single_attempt import Runs
 from hostd.control.work.logs import LogReader
+from hostd.control.work.run_logs import RunLogs
 from hostd.control.work.sandbox_makers import SandboxMakers
 from hostd.control.work.sandbox_start import SandboxStarter
 from hostd.control.work.sandboxes import SandboxControl
@@ -401,8 +403,19 @@ class Control:
             content.fetcher,
             work.jobs,
         )
+        self.call_records = CallRecords(cluster, state.history)
+        self.calls = Calls(
+            store, cluster, work.dispatcher, work.durable, work.attempts, self.call_records
+        )
         self.log_reader = LogReader(
-            store, cluster, state.logs, work.dispatcher, work.builder, attempt_logs, self.build_logs
+            store,
+            cluster,
+            state.logs,
+            work.dispatcher,
+            work.builder,
+            attempt_logs,
+            self.build_logs,
+            RunLogs(self.calls, state.logs),
         )
         self.guest_requests = GuestRequests(
             store,
@@ -480,13 +493,6 @@ class Control:
         self.scheduled = ScheduledFunctions(store, clock, work.dispatcher, self.schedules)
         self.app_problems = AppProblems(
             store, clock, state.history, work.dispatcher, self.scheduled
-        )
-        self.calls = Calls(
-            store,
-            cluster,
-            work.dispatcher,
-            work.durable,
-            work.attempts,
         )
         self.custom_domains = CustomDomains(config, cluster, work.dispatcher, state.certificates)
         self.deployments = Deployments(

@@ -5,7 +5,11 @@
 
 from __future__ import annotations
 
+import time
+
 import click
+
+from hostd.errors import InvalidError
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # Older clicks are not generic.
@@ -75,3 +79,33 @@ class Size(click.ParamType):  # type: ignore[type-arg]  # Older clicks are not g
         if amount is None:
             self.fail(f"{value!r:.80} is no size such as {units.SIZE_EXAMPLES}", param, ctx)
         return units.round_up(amount)
+
+
+def time_range_us(since: str | None, until: str | None) -> tuple[int | None, int | None]:
+    """Return the times that ``--since`` and ``--until`` stand for; None for one that is not given.
+
+    Raises:
+        InvalidError: one is no time, or they are in the wrong order.
+    """
+    from hostd.shared.units import parse_past_moment, spell_moment
+
+    now_s = time.time_ns() / 1e9
+
+    def moment_us(flag: str, text: str | None) -> int | None:
+        if text is None:
+            return None
+        if (at_s := parse_past_moment(text, now_s)) is None:
+            raise InvalidError(
+                f"{flag} is {text!r:.80}, which is no time",
+                hint="give a duration such as 2h, or a time such as yesterday, 08:00, 2027-01-31"
+                " or 2027-01-31T08:00",
+            )
+        return max(round(at_s * 1e6), 1)  # The API takes 0 for a time that is not given.
+
+    since_us, until_us = moment_us("--since", since), moment_us("--until", until)
+    if since_us is not None and until_us is not None and since_us > until_us:
+        raise InvalidError(
+            f"--since is {spell_moment(since_us / 1e6)}, which is after --until,"
+            f" {spell_moment(until_us / 1e6)}"
+        )
+    return since_us, until_us

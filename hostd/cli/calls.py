@@ -104,7 +104,12 @@ def show_inputs(settings: Settings, call: str) -> None:
 @click.argument("call")
 @click.pass_obj
 def show_call(settings: Settings, call: str) -> None:
-    """Show a call; hostctl explain says where its time went."""
+    """Show a call, with its nested calls and the first failure among them.
+
+    hostctl explain says where its time went.
+    """
+    from hostd.cli.work.call_run import find_run, print_first_failure, print_rows
+
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}")
     lines = [
         ("id", record["id"]),
@@ -125,7 +130,10 @@ def show_call(settings: Settings, call: str) -> None:
     error = record.get("error")
     if error:
         lines.append(("error", error.get("detail") or error.get("code")))
+    run = find_run(settings, record["id"]) if settings.output == "table" else None
+    print_first_failure(run)
     print_record(settings, record, lines)
+    print_rows(run)
 
 
 @command.command("graph")

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import time
 from urllib.parse import urlencode
 
 import click
 
+from hostd.cli.amounts import time_range_us
 from hostd.cli.group import Command
 from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
-from hostd.errors import InvalidError
-from hostd.shared.units import parse_duration, parse_moment
 
 
 def _actor(item: Item) -> str:
@@ -33,24 +31,6 @@ COLUMNS: Columns = (
     ("ON", _target),
     ("OUTCOME", lambda item: item["outcome"]),
 )
-
-
-def _moment_us(flag: str, text: str | None) -> int | None:
-    """Return the time that a date, or a duration before now, stands for."""
-    if text is None:
-        return None
-    now_s = time.time_ns() / 1e9
-    # A duration needs its unit here, since 18:00 and 2027 look like times.
-    if text[-1:].isalpha() and (ago_s := parse_duration(text)) is not None:
-        return max(round((now_s - ago_s) * 1e6), 0)
-    # A time of day alone would mean the next such time, at which nothing has happened yet.
-    at_s = parse_moment(text, now_s) if text[:4].isdigit() or text.startswith("today") else None
-    if at_s is None:
-        raise InvalidError(
-            f"{flag} is {text!r:.80}, which is no time",
-            hint="give a duration such as 2h, or a date such as 2027-01-31 or 2027-01-31T08:00",
-        )
-    return round(at_s * 1e6)
 
 
 @click.command(cls=Command)
@@ -93,14 +73,15 @@ def command(
 
     Command lines, paths and addresses are shown only to the actor, to operators and to admins.
     """
+    since_us, until_us = time_range_us(since, until)
     wanted = {
         "limit": limit,
         "sandboxes": None if sandboxes is None else int(sandboxes),
         "by": by,
         "about": about,
         "text": grep,
-        "since_us": _moment_us("--since", since),
-        "until_us": _moment_us("--until", until),
+        "since_us": since_us,
+        "until_us": until_us,
     }
     query = urlencode({key: value for key, value in wanted.items() if value is not None})
     print_list(settings, settings.request("GET", f"/api/v1/events?{query}"), COLUMNS)

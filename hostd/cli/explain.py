@@ -12,6 +12,7 @@ from hostd.cli.settings import Settings
 from hostd.cli.stacks import difference_lines, read_stacks, stack_lines
 from hostd.cli.units import plain
 from hostd.cli.waterfall import waterfall
+from hostd.cli.work.call_run import find_run, print_first_failure, print_rows
 
 
 @click.command(cls=Command)
@@ -22,8 +23,9 @@ def command(settings: Settings, id: str, stacks: bool = False) -> None:
     """Say why something is waiting, slow or failed.
 
     It prints one sentence with figures, followed by the facts behind it. For a call, it also shows
-    how long each phase took, and the total wall time. For a running job, it shows the progress,
-    and whether the GPU, the cores or the data hold it back.
+    how long each phase took, the total wall time, and its nested calls with the first failure.
+    For a running job, it shows the progress, and whether the GPU, the cores or the data hold it
+    back.
     """
     explanation = settings.request("GET", f"/api/v1/explain/{quote(id, safe='')}")
     found = read_stacks(settings, id) if stacks else []
@@ -35,6 +37,8 @@ def command(settings: Settings, id: str, stacks: bool = False) -> None:
     if settings.output == "id":
         print(explanation["id"])
         return
+    run = find_run(settings, explanation["id"])
+    print_first_failure(run)
     print(plain(explanation["sentence"]))
     for line in explanation["lines"]:
         # The waterfall has the phases, with their bars.
@@ -45,6 +49,7 @@ def command(settings: Settings, id: str, stacks: bool = False) -> None:
         print(f"  the first of {count} inputs:")
     for line in lines:
         print(f"  {line}")
+    print_rows(run)
     for each in found:
         print("", *map(plain, stack_lines(each)), sep="\n")
     if differences := list(difference_lines(found)):

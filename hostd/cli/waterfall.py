@@ -28,21 +28,22 @@ def waterfall(phases_us: Mapping[str, int], wall_us: int) -> list[str]:
     lines, begun = [], 0
     for name, length in present.items():
         figures = f"{duration(length):>8} {100 * length / total:5.1f} %"
-        lines.append(f"{name:{width}}  {figures}  {_bar(begun, length, total)}")
+        lines.append(f"{name:{width}}  {figures}  {bar(begun, length, total)}")
         begun += length
     lines.append(f"{'wall':{width}}  {duration(wall_us):>8}")
     return lines
 
 
-def _bar(begun: int, length: int, total: int) -> str:
-    first, last = BAR_CELLS * begun / total, BAR_CELLS * (begun + length) / total
-    start = min(int(first), BAR_CELLS - 1)
+def bar(begun: int, length: int, total: int, width: int = BAR_CELLS) -> str:
+    """Draw a part of a total time at its place, in a column of ``width`` characters."""
+    first, last = width * begun / total, width * (begun + length) / total
+    start = min(int(first), width - 1)
     cells = last - start
     if not _has_blocks():
         return " " * start + "#" * max(1, round(cells))
     whole, eighths = int(cells), int(cells % 1 * 8)
-    bar = "█" * whole + _EIGHTHS[eighths].strip()
-    return " " * start + (bar or "▏")
+    blocks = "█" * whole + _EIGHTHS[eighths].strip()
+    return " " * start + (blocks or "▏")
 
 
 def _has_blocks() -> bool:

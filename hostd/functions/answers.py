@@ -10,9 +10,10 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from hostd.clock import Clock
-from hostd.errors import CancelledError, Error, to_problem
+from hostd.errors import CancelledError, DaemonStoppedError, Error, to_problem
 from hostd.functions import explain
 from hostd.functions.calls import Again, Call, CallState, Cause, Input, InputPhase, may_retry
 from hostd.functions.dispatch import Pool
@@ -55,6 +56,7 @@ class Answers:
         self.recent: OrderedDict[CallId, CallInfo] = OrderedDict()
         self.outcomes: OrderedDict[CallId, bytes] = OrderedDict()
         """Of the last maps: how each input ended."""
+        self._recorded_open: set[CallId] = set()
         self.inputs_done = 0
         self.calls_done = 0
         self.retries = 0
@@ -82,6 +84,8 @@ class Answers:
         self.calls[call.id] = call
         if self._logs is not None:
             self._logs.begin(call.id, call.app_id)
+            if call.made_by:
+                self._logs.note_nested(call.id, call.origin, call.made_by.partition(":")[0])
 
     def find_input(self, input_id: str) -> Input | None:
         """An input without an answer, if an open call has it. O(calls): for rare questions."""
@@ -113,12 +117,12 @@ class Answers:
     def refuse(self, entry: Input, error: Error) -> None:
         """Answer an input with an error of ours."""
         problem = to_problem(error)
-        self._note_error(entry.call, problem)
+        self._note_error(entry.call, problem, entry)
         self.deliver(entry, "failed", (msgspec.json.encode(problem),), is_failure=True)
 
     def failed(self, entry: Input, fields: Sequence[bytes]) -> None:
         """The runner could not run it or not send its result; it would be the same again."""
-        self._note_error(entry.call, msgspec.json.decode(fields[0], type=dict[str, object]))
+        self._note_error(entry.call, msgspec.json.decode(fields[0], type=dict[str, object]), entry)
         self.deliver(entry, "failed", fields, is_failure=True)
 
     def did_not_succeed(self, entry: Input, cause: Cause, error: Error) -> None:
@@ -134,7 +138,7 @@ class Answers:
             return
         fields = (kind.encode(), *fields[1:])
         if entry.call.error is None:
-            self._note_error(entry.call, raised_problem(fields, detail_chars=ERROR_TEXT_MAX))
+            self._note_error(entry.call, raised_problem(fields, detail_chars=ERROR_TEXT_MAX), entry)
         self.deliver(entry, "raised", fields, is_failure=True)
 
     def _tries_again(self, entry: Input, cause: Cause) -> bool:
@@ -163,12 +167,15 @@ class Answers:
         entry.retry_at_us = self._clock.monotonic_us() + round(delay_s * 1e6)
         entry.timer = self._timers.call_later(delay_s, queue)
 
-    @staticmethod
-    def _note_error(call: Call, problem: dict[str, object]) -> None:
+    def _note_error(
+        self, call: Call, problem: dict[str, object], entry: Input | None = None
+    ) -> None:
         """Keep the first error of a call for its record."""
         if call.error is None:
             detail = str(problem.get("detail", ""))[:ERROR_TEXT_MAX]
             call.error = {**problem, "detail": detail}
+            call.failed_at_us = call.created_at_us + self._clock.monotonic_us() - call.begun_us
+            call.failed_input = None if entry is None else entry.number
 
     # --- ends ----------------------------------------------------------------------------------
 
@@ -218,6 +225,26 @@ class Answers:
             self.hold(call, -len(entry.payload))
             entry.payload = b""
         return running
+
+    def record_open_nested_calls(self) -> None:
+        """Record each open nested call once, as it would have to be shown if the daemon died now.
+
+        Without a record, nobody could tell afterwards to which run its lines belong, or who may
+        read them. While a call is open this record is not shown, and its end replaces it.
+        """
+        if self._history is None:
+            return
+        nested = {key for key, call in self.calls.items() if call.parent is not None}
+        for call_id in nested - self._recorded_open:
+            error = DaemonStoppedError("hostd was killed, or its host lost, while the call ran")
+            record = replace(
+                call_info(self.calls[call_id], why=error.text),
+                state="failed",
+                finished_at_us=self._clock.wall_us(),
+                error=to_problem(error),
+            )
+            self._history.record_call(record)
+        self._recorded_open = nested
 
     def _record(self, call: Call) -> None:
         info = call_info(call, why=explain.ended_call(call))

@@ -229,6 +229,8 @@ class Call:
         "ended_us",
         "error",
         "failed",
+        "failed_at_us",
+        "failed_input",
         "floors",
         "function_id",
         "function_name",
@@ -241,6 +243,7 @@ class Call:
         "is_probe",
         "is_tracked",
         "kind",
+        "made_by",
         "method",
         "origin",
         "outcomes",
@@ -295,6 +298,8 @@ class Call:
         self.sink = sink
         self.parent = parent
         """Of a nested call: the input whose code made it."""
+        self.made_by = parent.input_id if parent is not None else ""
+        """The id of that input, or of the call that has spawned this one."""
         self.owner: str = parent.owner if parent is not None else pool.owner
         self.depth = parent.depth + 1 if parent is not None else 0
         self.app_id: AppId = pool.function.app_id
@@ -330,6 +335,8 @@ class Call:
         self.start: str | None = None
         self.container_id: str | None = None
         self.error: dict[str, object] | None = None
+        self.failed_at_us: int | None = None
+        self.failed_input: int | None = None
 
     @property
     def is_open(self) -> bool:

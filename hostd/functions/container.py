@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import Error
 from hostd.functions.allocation import Allocation, Phase
-from hostd.functions.calls import Input
+from hostd.functions.calls import Call, Input
 from hostd.functions.models.window import Window
 from hostd.functions.stacks import StackDump
 from hostd.ids import ContainerId
@@ -121,6 +121,13 @@ class Container:
     def speaker(self) -> Input | None:
         """Whose output its lines are; None when several run, or nothing does."""
         return self.head if len(self.in_flight) == 1 or not self.pool.is_shared else None
+
+    @property
+    def only_call(self) -> Call | None:
+        """The call to which all its present inputs belong, as those of a map may."""
+        calls = (entry.call for entry in self.in_flight.values())
+        first = next(calls, None)
+        return first if all(each is first for each in calls) else None
 
     @property
     def is_all_waiting(self) -> bool:

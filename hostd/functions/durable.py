@@ -96,6 +96,8 @@ class _Running:
     created_at_us: int = 0
     user: str = ""
     """The owner of the call."""
+    parent: str = ""
+    """The call whose code has spawned it."""
     is_open: bool = False
     """The scheduler knows it."""
     positions: list[int] = field(default_factory=list)
@@ -235,7 +237,7 @@ class DurableCalls:
         )  # fmt: skip
         kind: Literal["unary", "map"] = "map" if is_map else "unary"
         owner = self._scheduler.app(function.app_id).owner if owner is None else owner
-        running = _Running(self, call_id, function_id, kind, user=owner)
+        running = _Running(self, call_id, function_id, kind, user=owner, parent=parent or "")
         if is_direct:
             self._running[call_id] = running
             lane.active += 1
@@ -474,6 +476,7 @@ class DurableCalls:
                     running,
                     stored_at_us=running.created_at_us,
                     owner=running.user,
+                    spawned_by=running.parent,
                 )
                 running.is_open = True
                 running.flow = self._scheduler.flow_of(running.id)
@@ -544,6 +547,7 @@ class DurableCalls:
             self._forget(running)
             return
         running.created_at_us, running.user = row.created_at_us, row.owner
+        running.parent = row.parent or ""
         if not await self._has_function(running, row):
             return
         room = OUTSTANDING_MAX - (len(running.positions) - running.answered)

@@ -246,6 +246,7 @@ class Engine:
             text=text,
             call_id=call.id,
             input=entry.index,
+            function=call.function_name,
         )
         self.apps.tell(call.app_id, line, has_ended=container_id not in self.fleet.containers)
 
@@ -626,14 +627,16 @@ class Engine:
         if dump is not None and stream == "stderr" and dump.take(text):
             return
         head = container.speaker
+        call = head.call if head is not None else container.only_call
         line = LogLine(
             at_us=at_us,
             container_id=container_id,
             stream=_STREAMS.get(stream, "system"),
             text=text.decode(errors="replace"),
-            call_id=head.call.id if head is not None else None,
+            call_id=call.id if call is not None else None,
             input=head.index if head is not None else None,
             rank=msgspec.UNSET if ranks is None else ranks.ids.index(container_id),
+            function=call.function_name if call is not None else container.pool.function.spec.name,
         )
         self.apps.log(container, line)
 

@@ -57,6 +57,7 @@ class FailureLog:
 
     def _write(self, container: Container, entry: Input | None, text: object, hint: object) -> None:
         at_us = self._clock.wall_us()
+        function = container.pool.function.spec.name if entry is None else entry.call.function_name
         for each in log_lines(text, hint):
             line = LogLine(
                 at_us=at_us,
@@ -65,6 +66,7 @@ class FailureLog:
                 text=each,
                 call_id=entry.call.id if entry is not None else None,
                 input=entry.index if entry is not None else None,
+                function=function,
             )
             if entry is None or is_unattended(entry.call):
                 self._apps.log(container, line)

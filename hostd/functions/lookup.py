@@ -195,11 +195,11 @@ class Lookup:
         return found + newest[: -left - 1 : -1]
 
     async def nested_calls(self, parents: set[str], *, limit: int) -> list[CallInfo]:
-        """Calls that the code of these made and waits, or waited, for."""
+        """Calls that the code of these has made, as far as this host has had them."""
         found = {
             each.id: call_info(each, why="")
             for each in self._engine.answers.calls.values()
-            if each.parent is not None and each.parent.input_id.partition(":")[0] in parents
+            if each.made_by and each.made_by.partition(":")[0] in parents
         }
         past = await self._history.nested_calls([*parents], limit=limit) if self._history else []
         return [*found.values(), *(each for each in past if each.id not in found)]

@@ -57,6 +57,9 @@ class LogWriter(Protocol):
     def begin(self, ident: str, app_id: str, function_id: str = "") -> None:
         """An app, container or call exists now: its log may be read and followed."""
 
+    def note_nested(self, call_id: str, origin: str, parent_id: str) -> None:
+        """Add a call that begins to the runs that are being read, if its parent belongs to them."""
+
     def append(self, line: LogLine, app_id: str) -> None:
         """Keep a line. Must not raise: a full disk loses lines, not containers."""
 

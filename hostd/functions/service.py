@@ -425,6 +425,7 @@ class Scheduler:
         asked_from: str = "",
         owner: str | None = None,
         stored_at_us: int | None = None,
+        spawned_by: str = "",
     ) -> None:
         """Begin a call; its inputs follow.
 
@@ -439,6 +440,7 @@ class Scheduler:
             asked_from: the container from which that person asks.
             owner: None: that of its parent, else of the function's app.
             stored_at_us: of a durable call, when it was created; None: it is not durable.
+            spawned_by: the call whose code has spawned this durable call.
 
         Raises:
             NotFoundError: no running app has this function.
@@ -475,6 +477,7 @@ class Scheduler:
             call.caller = asked_from
         if stored_at_us is not None:
             call.is_durable = call.is_tracked = True
+            call.made_by = spawned_by
         if owner is not None and made_by is None:
             call.owner = owner
         engine.answers.open(call)
@@ -641,6 +644,7 @@ class Scheduler:
     def record_long_attempts(self) -> None:
         """Put the inputs on record that turn out to run long."""
         self.attempts.record_long(self._engine.fleet.containers.values())
+        self._engine.answers.record_open_nested_calls()
 
     def has_container(self, container_id: ContainerId) -> bool:
         """Whether this is a container that has not ended."""

@@ -129,8 +129,10 @@ def call_info(call: Call, *, why: str) -> CallInfo:
         phases_us=call.phases_us,
         start=call.start,  # type: ignore[arg-type]  # "cold" or "warm", set in service.py
         container_id=call.container_id,
-        parent=call.parent.input_id if call.parent is not None else "",
+        parent=call.made_by,
         error=call.error,
+        failed_at_us=call.failed_at_us,
+        failed_input=call.failed_input,
         why=why,
         origin=call.origin if call.origin != call.id else "",
         owner=call.owner,

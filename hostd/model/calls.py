@@ -56,6 +56,9 @@ class AttemptInfo(Reply, frozen=True, kw_only=True):
     """When it is given up, unless its host is back."""
 
 
+CallState = Literal["queued", "running", "succeeded", "failed", "cancelled"]
+
+
 class CallInfo(Reply, frozen=True, kw_only=True):
     """A call as the API shows it; times in microseconds."""
 
@@ -64,7 +67,7 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     function_id: str
     function: str
     kind: Literal["unary", "map", "gen"]
-    state: Literal["queued", "running", "succeeded", "failed", "cancelled"]
+    state: CallState
     created_at_us: int
     finished_at_us: int | None = None
     inputs_total: int = 0
@@ -87,6 +90,10 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     """The name of its app, if the scheduler has had the call."""
     is_request: bool = False
     """It is an HTTP request to a web endpoint or a served model."""
+    failed_at_us: int | None = None
+    """When ``error`` happened. A map may go on long after that."""
+    failed_input: int | None = None
+    """The input that has failed with ``error``."""
 
 
 class CallbackInfo(Reply, frozen=True, kw_only=True):
@@ -211,6 +218,47 @@ class CallNode(Reply, frozen=True, kw_only=True):
     """As in CallInfo."""
     is_truncated: bool = False
     """Of the root: the graph is larger or deeper than a reply may be."""
+
+
+class RunRow(Reply, frozen=True, kw_only=True):
+    """One call of a run, or many calls of one function that are summed up."""
+
+    call_id: str
+    """Of several calls, this is the first that has failed, or else the first."""
+    function: str
+    depth: int
+    """The calls of the nearest row above with a smaller depth have made this row's calls."""
+    calls: int
+    state: CallState
+    created_at_us: int
+    finished_at_us: int | None
+    inputs_total: int
+    inputs_done: int
+    inputs_failed: int
+
+
+class RunFailure(Reply, frozen=True, kw_only=True):
+    """The earliest failure in a run."""
+
+    call_id: str
+    function: str
+    input: int | None
+    """The number of the failed input, if the call is a map."""
+    at_us: int
+    error: dict[str, object] | None
+    """It is None if the call is not shared with who asks, or if its record has expired."""
+
+
+class CallRun(Reply, frozen=True, kw_only=True):
+    """A call and the calls that are nested in it, summed up for people."""
+
+    id: str
+    rows: list[RunRow]
+    """The first row is the call itself."""
+    first_failure: RunFailure | None
+    until_us: int
+    """The end of the last call, or the present time while a call is open."""
+    is_truncated: bool
 
 
 class Explanation(Reply, frozen=True, kw_only=True):

@@ -75,6 +75,8 @@ class LogLine(Reply, frozen=True, kw_only=True):
     input: int | None = None
     rank: int | msgspec.UnsetType = msgspec.UNSET
     """In a gang of several."""
+    function: str | msgspec.UnsetType = msgspec.UNSET
+    """The name of the function whose container has written it."""
 
 
 class ExecRequest(Record, frozen=True, kw_only=True):

@@ -63,6 +63,7 @@ SERVICES: Mapping[str, Caller] = {
     "cloud.dismiss": _LAB,
     "cloud.lease": _LAB,
     "cloud.notice": _LAB,
+    "calls.records": _LAB,
     "cloud.probe": _LAB,
     "cloud.seal": _LAB,
     "container.claim": _LAB,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections import deque
 from datetime import datetime, timezone
@@ -94,11 +93,11 @@ class Logs:
         search_text: str = "",
     ) -> Iterator[LogEntry]:
         """The lines that the hosts still have: all, or those of a time, a stream, with a text."""
-        first = 0 if since is None else since.timestamp()
-        last = math.inf if until is None else until.timestamp()
-        for each in values(self._lines(LINES_MAX, follow=False)):
-            is_wanted = source in (None, each.stream) and search_text in each.text
-            if is_wanted and first <= each.written_at.timestamp() <= last:
+        since_us = 0 if since is None else max(round(since.timestamp() * 1e6), 0)
+        until_us = None if until is None else max(round(until.timestamp() * 1e6), 1)
+        lines = self._lines(LINES_MAX, follow=False, since_us=since_us, until_us=until_us)
+        for each in values(lines):
+            if source in (None, each.stream) and search_text in each.text:
                 yield each
 
     @both_iterate
@@ -106,10 +105,25 @@ class Logs:
         """New lines, until the app or the call has ended, or none came for ``timeout`` seconds."""
         yield from self._lines(0, follow=True, quiet_s=timeout)
 
-    def _lines(self, tail: int, *, follow: bool, quiet_s: float | None = None) -> Stream[LogEntry]:
+    def _lines(
+        self,
+        tail: int,
+        *,
+        follow: bool,
+        quiet_s: float | None = None,
+        since_us: int = 0,
+        until_us: int | None = None,
+    ) -> Stream[LogEntry]:
         client, reference = self._client, self._reference
         lines = _line_steps(
-            client, reference, tail=tail, follow=follow, quiet_s=quiet_s, rank=self._rank
+            client,
+            reference,
+            tail=tail,
+            follow=follow,
+            quiet_s=quiet_s,
+            rank=self._rank,
+            since_us=since_us,
+            until_us=until_us,
         )
         for line in lines:
             if isinstance(line, Wait):
@@ -120,7 +134,7 @@ class Logs:
             yield LogEntry(line["text"], line["stream"], written_at, line["container_id"], call_id)
 
 
-def read_lines(
+def read_lines(  # noqa: PLR0913 - all but two are keywords
     client: Client,
     reference: str,
     *,
@@ -129,6 +143,8 @@ def read_lines(
     text: str = "",
     quiet_s: float | None = None,
     rank: int | None = None,
+    since_us: int = 0,
+    until_us: int | None = None,
 ) -> Iterator[dict[str, Any]]:
     """LogLine records, none twice; following goes on through restarts and changes of the leader.
 
@@ -140,12 +156,20 @@ def read_lines(
     """
     return values(
         _line_steps(
-            client, reference, tail=tail, follow=follow, text=text, quiet_s=quiet_s, rank=rank
+            client,
+            reference,
+            tail=tail,
+            follow=follow,
+            text=text,
+            quiet_s=quiet_s,
+            rank=rank,
+            since_us=since_us,
+            until_us=until_us,
         )
     )
 
 
-def _line_steps(
+def _line_steps(  # noqa: PLR0913 - as read_lines
     client: Client,
     reference: str,
     *,
@@ -154,16 +178,19 @@ def _line_steps(
     text: str = "",
     quiet_s: float | None = None,
     rank: int | None = None,
+    since_us: int = 0,
+    until_us: int | None = None,
 ) -> Stream[dict[str, Any]]:
     path = f"/api/v1/logs/{quote(reference, safe='')}?tail={{}}&follow={int(follow)}"
     path += f"&text={quote(text, safe='')}" if text else ""
     path += "" if rank is None else f"&rank={rank}"
+    path += "" if until_us is None else f"&until_us={until_us}"
+    asked = path.format(tail) + (f"&since_us={since_us}" if since_us else "")
     if not follow:
-        yield from client.line_steps("GET", path.format(tail))
+        yield from client.line_steps("GET", asked)
         return
     first_us = time.time_ns() // 1_000
     latest_us: dict[str, int] = {}  # By container, whose lines are in the order of their times.
-    asked = path.format(tail)
     while True:
         yield from _wait_for_host(client)
         known_us = dict(latest_us)
@@ -171,7 +198,7 @@ def _line_steps(
             for line in client.line_steps("GET", asked, timeout=quiet_s or SILENCE_S):
                 if isinstance(line, Wait):
                     yield line
-                elif line["at_us"] > known_us.get(line["container_id"], 0):
+                elif line["at_us"] > known_us.get(line["container_id"], max(since_us - 1, 0)):
                     first_us = first_us if latest_us else line["at_us"]
                     latest_us[line["container_id"]] = line["at_us"]
                     yield line
@@ -186,8 +213,8 @@ def _line_steps(
                 warn_once(f"{error.text}; waiting for it")
                 yield from pause(PAUSE_S_MAX)
                 continue
-            since_us = max(first_us, max(latest_us.values(), default=0) - OVERLAP_US)
-            asked = f"{path.format(LINES_MAX)}&since_us={since_us}"
+            again_us = max(first_us, since_us, max(latest_us.values(), default=0) - OVERLAP_US)
+            asked = f"{path.format(LINES_MAX)}&since_us={again_us}&resumed=1"
             yield from pause(PAUSE_S)
         else:
             return

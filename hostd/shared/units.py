@@ -103,7 +103,44 @@ def parse_moment(text: str, now_s: float) -> float | None:
     return max(now_s - seconds, 0.0) if found[2] else now_s + seconds
 
 
-def _local_moment(text: str, now_s: float) -> float | None:
+def parse_past_moment(text: str, now_s: float) -> float | None:
+    """Return a time at which a search begins or ends, in seconds since the Unix epoch, or None.
+
+    The forms are those of ``docker logs`` and ``journalctl``: a duration before now (``2h``,
+    ``-2h``, ``2 hours ago``), ``today``, ``yesterday``, a time of today (``08:00``), an ISO date
+    with or without a time and an offset, and a Unix time. Without an offset, times are local.
+    """
+    import datetime  # noqa: PLC0415 - few commands need it, and all of them import this module
+
+    text = " ".join(text.lower().split())
+    if len(text) > _LENGTH_MAX:
+        return None
+    if found := re.fullmatch(r"@(\d{1,10}(?:\.\d+)?)|(\d{9,10}(?:\.\d+)?)", text, re.ASCII):
+        return float(found[1] or found[2])
+    if text.startswith(("now", "+")):
+        return parse_moment(text, now_s)
+    # A duration needs its unit here, since 18:00 and 2027 look like times.
+    if found := re.fullmatch(rf"-?((?:{_PART})+)(?:ago)?", text):
+        ago_s = parse_duration(found[1])
+        return None if ago_s is None else max(now_s - ago_s, 0.0)
+    today = datetime.date(*time.localtime(now_s)[:3])
+    text = text.replace("yesterday", str(today - datetime.timedelta(1)))
+    if not re.match(r"today|tomorrow|\d{4}-", text):
+        text = f"today {text}" if text else ""
+    found = re.fullmatch(
+        r"(.+?:\d\d)([.,]\d+)? ?(z|utc|([+-])([01]\d|2[0-3]):?([0-5]\d)?)?", text, re.ASCII
+    )
+    if found is None or not (found[2] or found[3]):
+        return _local_moment(text, now_s)
+    offset_s = None
+    if found[3]:
+        offset_s = int(found[5] or 0) * HOUR + int(found[6] or 0) * MINUTE
+        offset_s = -offset_s if found[4] == "-" else offset_s
+    at_s = _local_moment(found[1], now_s, offset_s)
+    return None if at_s is None else at_s + float("0." + (found[2] or ".0")[1:])
+
+
+def _local_moment(text: str, now_s: float, offset_s: int | None = None) -> float | None:
     import datetime  # noqa: PLC0415 - few commands need it, and all of them import this module
 
     found = re.fullmatch(
@@ -134,7 +171,8 @@ def _local_moment(text: str, now_s: float) -> float | None:
             )
             day = datetime.date(year, *month_day)
         clock = datetime.time(hour, int(minutes or 0), int(seconds or 0))
-        moment = datetime.datetime.combine(day, clock)
+        zone = None if offset_s is None else datetime.timezone(datetime.timedelta(0, offset_s))
+        moment = datetime.datetime.combine(day, clock, zone)
         if not date and moment.timestamp() <= now_s:
             moment += datetime.timedelta(1)
         return max(moment.timestamp(), 0.0) if moment.year < 9_000 else None

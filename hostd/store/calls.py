@@ -412,6 +412,16 @@ class Calls:
         rows = await self._reader.rows(_CALLS + where, (_json(call_ids), limit))
         return [_call_row(row) for row in rows]
 
+    async def has_open(self, call_ids: Sequence[str]) -> bool:
+        """Return whether any of these calls, or any that their code has spawned, has not ended."""
+        rows = await self._reader.rows(
+            "SELECT 1 FROM json_each(?) WHERE"
+            " EXISTS (SELECT 1 FROM calls WHERE calls.id = value AND +ended_at_us = 0) OR"
+            " EXISTS (SELECT 1 FROM calls WHERE calls.parent = value AND +ended_at_us = 0) LIMIT 1",
+            (_json(call_ids),),
+        )
+        return bool(rows)
+
     async def unanswered(
         self, call_id: str, *, first: int, limit: int
     ) -> list[tuple[int, Payload]]:

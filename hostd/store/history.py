@@ -432,7 +432,7 @@ class History:
         return await asyncio.to_thread(self._one, CallInfo, ref)
 
     async def nested_calls(self, parents: Sequence[str], *, limit: int) -> list[CallInfo]:
-        """Ended calls that the code of these made and waited for."""
+        """Ended calls that the code of these has made."""
         sql = "SELECT record FROM calls WHERE parent IN (SELECT value FROM json_each(?)) LIMIT ?"
         parameters = (msgspec.json.encode(parents).decode(), limit)
         return await asyncio.to_thread(self._select, CallInfo, sql, parameters)

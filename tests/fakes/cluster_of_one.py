@@ -32,6 +32,9 @@ class RecordingLogs:
         self.begun: list[str] = []
         self.ended: list[str] = []
 
+    def note_nested(self, call_id: str, origin: str, parent_id: str) -> None:
+        pass
+
     def begin(self, ident: str, app_id: str, function_id: str = "") -> None:
         self.begun.append(ident)
 

@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.ownership import access_to, may_access
+from hostd.api.auth.ownership import access_to, is_exempt, may_access
 from hostd.api.auth.parts import auth_parts
 from hostd.control.access import things
 from hostd.model import AppInfo, CallDetails, CallInfo, ContainerInfo
@@ -71,10 +71,19 @@ def slurm_task_for(request: web.Request, task: SlurmTask, job: Thing) -> SlurmTa
     )
 
 
+def may_see_call(request: web.Request, call: CallInfo | None) -> bool:
+    """Return whether who asks may see a call's log and error. None is a call without a record."""
+    if is_exempt(request):
+        return True
+    parts = auth_parts(request)
+    return call is not None and may_access(
+        request, things.of_call(parts.store, parts.dispatcher, call), "see"
+    )
+
+
 def call_for[C: CallInfo](request: web.Request, call: C) -> C:
     """Return a call as who asks may see it."""
-    parts = auth_parts(request)
-    if may_access(request, things.of_call(parts.store, parts.dispatcher, call), "see"):
+    if may_see_call(request, call):
         return call
     shown = replace(call, error=None, why="")
     if not isinstance(shown, CallDetails):

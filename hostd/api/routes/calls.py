@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_call
 from hostd.api.auth.ownership import check_variant
-from hostd.api.auth.redaction import call_for
+from hostd.api.auth.redaction import call_for, may_see_call
 from hostd.api.route import reply_list, route, whole_number
 from hostd.api.shared_views import shared_view
+from hostd.clock import Clock
 from hostd.control.apps.call_retries import CallRetries
+from hostd.control.apps.call_runs import RUN_CALLS_MAX, summary_of
 from hostd.control.apps.calls import Calls
 from hostd.control.jobs.job_explanations import JobExplanations
 from hostd.errors import InvalidError, NotFoundError
 from hostd.functions import CallFilter
 from hostd.model import CallDetails, CallInfo, CallInputs, CallNode
-from hostd.model.calls import RetriedCall
+from hostd.model.calls import CallRun, RetriedCall
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 1_000
@@ -92,6 +95,13 @@ async def show_call(
 async def show_graph(calls: Calls, call_id: str) -> CallNode:
     """A call and those that its code made."""
     return await calls.graph_of(call_id)
+
+
+@route("GET /calls/{id}/run", public=False, rule=owner_rules.call_watcher)
+async def show_run(calls: Calls, clock: Clock, request: web.Request, call_id: str) -> CallRun:
+    """Sum up a call and its nested calls, and name the first failure among them."""
+    run = await calls.run_of(await calls.find_call(call_id), calls_max=RUN_CALLS_MAX)
+    return summary_of(run, may_see=partial(may_see_call, request), now_us=clock.wall_us())
 
 
 @route(

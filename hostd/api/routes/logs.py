@@ -7,18 +7,23 @@ the host that the reader has reached, so the lines do not pass through the leade
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from contextlib import aclosing, suppress
+from functools import partial
 
+import msgspec
 from aiohttp import web
 
 from hostd.api.auth.admission import is_from_host
 from hostd.api.auth.names import requested_work
 from hostd.api.auth.ownership import is_exempt
+from hostd.api.auth.redaction import may_see_call
 from hostd.api.auth.work_access import check_work
 from hostd.api.forwarding import ITSELF, REFER, Forwarder, Referral, wants_referral
 from hostd.api.route import IS_LEADERLESS, LEADER_TO_ASK, LINES, V1, line_of, route, start_lines
 from hostd.api.routes.calls import number_of
+from hostd.clock import Clock
 from hostd.control.hosts.host_client import HERE
 from hostd.control.images.build_history import BuildHistory
 from hostd.control.work import logs
@@ -76,8 +81,9 @@ async def _ask_leader(
     query=(
         ("tail", "how many of the last lines"),
         ("follow", "1: go on with new lines"),
-        ("since_us", "only lines from then on: to follow again after a break"),
-        ("until_us", "only lines until then, that moment included: for earlier pages"),
+        ("since_us", "only lines from then on"),
+        ("resumed", "1: following again after a break, so wait for work that comes back"),
+        ("until_us", "only lines until then, that moment included; following ends then"),
         ("text", "only lines that contain this, in any case"),
         ("rank", "of a job with several nodes: only the lines of this rank"),
     ),
@@ -87,12 +93,14 @@ async def read_logs(
     log_reader: LogReader,
     builds: BuildHistory,
     forwarder: Forwarder,
+    clock: Clock,
     request: web.Request,
     ref: str,
 ) -> web.StreamResponse:
     """Read or follow logs.
 
-    The answer has the last ``tail`` lines, then new ones while ``follow`` is 1.
+    The answer has the last ``tail`` lines, then new ones while ``follow`` is 1. The log of a call
+    includes the lines of its nested calls.
     """
     wanted = Lines(
         count=number_of(request, "tail", TAIL_DEFAULT, TAIL_MAX),
@@ -114,18 +122,27 @@ async def read_logs(
     if HERE not in request.headers and (host_id := builds.other_host_of(log_id)):
         return await forwarder.forward(request, host_id, path=str(by_id))
     for_others = str(by_id.update_query(follow=0))
+    is_part = HERE in request.headers and is_from_host(request)
+    body = await request.read() if is_part else b""
+    now_us = clock.wall_us()
     query = logs.LogQuery(
         ref=log_id,
         lines=wanted,
-        follow=request.query.get("follow") == "1" and wanted.until_us is None,
+        follow=request.query.get("follow") == "1" and (wanted.until_us or math.inf) > now_us,
+        is_resumed=request.query.get("resumed") == "1",
         rank=number_of(request, "rank", 0, 2**31) if "rank" in request.query else None,
         path_for_others=None if HERE in request.headers else for_others,
-        is_from_host=HERE in request.headers and is_from_host(request),
+        is_from_host=is_part,
+        call_ids=msgspec.json.decode(body, type=list[str]) if body else (),
+        may_see=partial(may_see_call, request),
     )
     needs_new_lines = query.follow and IS_LEADERLESS in request
     if needs_new_lines and await log_reader.attempt_logs.find_log(log_id) is None:
         raise log_reader.cluster.no_leader_error()  # The lines of functions go to the leader.
-    async with aclosing(log_reader.read(query)) as pages:
+    pages = log_reader.read(query)
+    if query.follow and wanted.until_us is not None:
+        pages = log_reader.follow_until(query, wanted.until_us, now_us=now_us)
+    async with aclosing(pages):
         # The reply begins with the first page: until then an unknown id can be told as such.
         page = await anext(pages, None)
         response = await start_lines(request)

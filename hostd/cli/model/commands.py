@@ -287,18 +287,17 @@ def stop(settings: Settings, name: str, environment: str | None) -> None:
 @click.option(
     "--tail",
     type=click.IntRange(0, 1_000_000),
-    default=TAIL_DEFAULT,
     metavar="N",
-    help=f"How many of the last lines ({TAIL_DEFAULT}).",
+    help=f"How many of the last lines ({TAIL_DEFAULT}, or all of a range of time).",
 )
+@click.option("--since", metavar="TIME", help="Only lines from this time on, such as 2h or 08:00.")
+@click.option("--until", metavar="TIME", help="Only lines up to this time.")
 @environment_option
 @click.pass_context
-def logs(
-    context: click.Context, name: str, follow: bool, tail: int, environment: str | None
-) -> None:
+def logs(context: click.Context, /, name: str, environment: str | None, **wanted: object) -> None:
     """Show or follow what a model's engine has written."""
     app_id = _find(context.obj, name, environment)["app_id"]
-    context.invoke(logs_command, id=app_id, follow=follow, tail=tail)
+    context.invoke(logs_command, id=app_id, **wanted)
 
 
 @command.command("key")

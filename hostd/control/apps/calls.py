@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import count
 
 from msgspec.structs import asdict, replace
 
+from hostd.control.apps.call_records import CallRecords
+from hostd.control.apps.call_runs import Run, origin_of, parent_of
 from hostd.control.apps.call_states import state_of
 from hostd.errors import NotFoundError
 from hostd.functions import CallFilter, Scheduler
@@ -28,6 +32,10 @@ from hostd.peer import Cluster
 from hostd.store import Store
 from hostd.store.calls import CallRow
 
+NODES_MAX = 10_000
+DEPTH_MAX = 100
+"""As deep as calls may wait for each other; a chain of spawned ones has no end."""
+
 
 @dataclass(frozen=True)
 class Calls:
@@ -38,6 +46,7 @@ class Calls:
     dispatcher: Scheduler
     durable: DurableCalls
     attempts: AttemptRecords
+    records: CallRecords
 
     async def find_call(self, ref: str) -> CallInfo:
         """A call by id or unique prefix; durable ones also when only the store knows them.
@@ -48,12 +57,14 @@ class Calls:
         """
         try:
             return await self.dispatcher.call(CallId(ref))
-        except NotFoundError as error:
-            try:
-                row = await self.store.calls.find(ref)
-            except NotFoundError:
-                raise error from None
-            return stored_info(row)
+        except NotFoundError:
+            row = (await self.store.calls.known([ref])).get(ref)
+            record = await self.records.find(ref) if row is None or row.ended_at_us else None
+            if row is not None:
+                return _stored_with_record(row, record)
+            if record is None:
+                raise
+            return record
 
     async def list_calls(self, wanted: CallFilter, *, limit: int) -> list[CallInfo]:
         """Open calls, then ended ones; newest first."""
@@ -75,25 +86,42 @@ class Calls:
         return replace(found, lines=[*found.lines, *lines], attempts=attempts)
 
     async def graph_of(self, ref: str) -> CallNode:
-        """A call, those that its code made, and theirs: level by level, two queries for each."""
-        root = _node(await self.find_call(ref))
-        nodes, level, depth = {root.id: root}, [root.id], 0
-        while level:
-            found, level = await self._children(level), []
-            for call in found:
-                if depth == DEPTH_MAX or len(nodes) == NODES_MAX:
-                    return replace(root, is_truncated=True)
-                if call.id not in nodes:
-                    nodes[call.id] = _node(call)
-                    nodes[call.parent.partition(":")[0]].children.append(nodes[call.id])
-                    level.append(call.id)
-            depth += 1
-        return root
+        """A call, those that its code made, and theirs."""
+        run = await self.run_of(await self.find_call(ref))
+        return replace(_node(run, run.root), is_truncated=run.is_truncated)
 
-    async def _children(self, call_ids: list[str]) -> list[CallInfo]:
-        nested = await self.dispatcher.nested_calls(set(call_ids), limit=NODES_MAX)
-        spawned = await self.store.calls.children(call_ids, limit=NODES_MAX)
-        return sorted([*nested, *map(stored_info, spawned)], key=lambda each: each.created_at_us)
+    async def run_of(self, root: CallInfo, *, calls_max: int = NODES_MAX) -> Run:
+        """Return a call with its nested calls, which are looked up level by level."""
+        run, level, seen = Run(root), [origin_of(root)], {origin_of(root)}
+        for depth in count():
+            found = await self._children(level, limit=calls_max)
+            latest = {origin_of(each): each for each in found}
+            level = []
+            for call in found:
+                key = origin_of(call)
+                if latest[key] is not call:
+                    run.interrupted.append(call)
+                elif depth == DEPTH_MAX or len(seen) == calls_max:
+                    run.is_truncated = True
+                    return run
+                elif key not in seen:
+                    seen.add(key)
+                    level.append(key)
+                    run.children.setdefault(parent_of(call), []).append(call)
+            if not level:
+                break
+        return run
+
+    async def _children(self, parents: list[str], *, limit: int) -> list[CallInfo]:
+        """Return the calls that the code of these has made, in the order of their beginnings."""
+        elsewhere = await self.records.nested_in(parents, limit=limit)
+        here = await self.dispatcher.nested_calls(set(parents), limit=limit)
+        # A durable call has a record with each leader under which it has run. The latest counts.
+        records = sorted([*elsewhere, *here], key=lambda each: each.finished_at_us or math.inf)
+        found = {each.id: each for each in records}
+        for row in await self.store.calls.children(parents, limit=limit):
+            found[row.id] = _stored_with_record(row, found.get(row.id))
+        return sorted(found.values(), key=lambda each: each.created_at_us)
 
     async def details_of(self, ref: str) -> CallDetails:
         """A call with what only the store knows of it."""
@@ -168,12 +196,27 @@ def stored_info(row: CallRow) -> CallInfo:
     )
 
 
-NODES_MAX = 10_000
-DEPTH_MAX = 100
-"""As deep as calls may wait for each other; a chain of spawned ones has no end."""
+def _stored_with_record(row: CallRow, record: CallInfo | None) -> CallInfo:
+    """Return a durable call with what a dispatcher's record adds: that it runs, or its error.
+
+    The record may be stale, or cover only the inputs that one leader has run.
+    """
+    stored = stored_info(row)
+    if record is None:
+        return stored
+    is_running = not row.ended_at_us and record.finished_at_us is None
+    if not is_running and record.state != stored.state:
+        return stored
+    return replace(
+        record,
+        parent=stored.parent,
+        inputs_total=stored.inputs_total,
+        inputs_done=stored.inputs_done,
+        inputs_failed=stored.inputs_failed,
+    )
 
 
-def _node(call: CallInfo) -> CallNode:
+def _node(run: Run, call: CallInfo) -> CallNode:
     return CallNode(
         id=call.id,
         function=call.function,
@@ -181,5 +224,5 @@ def _node(call: CallInfo) -> CallNode:
         inputs_total=call.inputs_total,
         inputs_done=call.inputs_done,
         parent=call.parent,
-        children=[],
+        children=[_node(run, each) for each in run.made_by(call)],
     )

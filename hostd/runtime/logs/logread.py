@@ -42,8 +42,8 @@ class Lines:
     """Which lines are wanted: the last ``count`` that fit."""
 
     count: int
-    call_id: str | None = None
-    """Of this call only."""
+    call_ids: frozenset[str] | None = None
+    """Of these calls only."""
     since_us: int = 0
     """Written then or later."""
     until_us: int | None = None
@@ -141,12 +141,15 @@ def _matching(part: Part | bytes, wanted: Lines) -> Iterator[tuple[bytes, LogLin
         part = replace(part, end=_end_at(part, wanted.until_us))
     if wanted.text:
         part = replace(part, start=max(part.start, part.end - SEARCHED_BYTES_MAX))
+    if wanted.since_us and wanted.call_ids:  # Other calls' lines are skipped with their times.
+        part = replace(part, start=max(part.start, offset_before(part, wanted.since_us - 1)))
     return _fitting(_backwards(part), wanted)
 
 
 def _fitting(lines: Iterable[bytes], wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
     """Of lines that come the last first, those that are wanted."""
-    needle = b'"' + wanted.call_id.encode() + b'"' if wanted.call_id is not None else b""
+    call_ids = wanted.call_ids
+    needle = f'"{min(call_ids)}"'.encode() if call_ids and len(call_ids) == 1 else b""
     text = wanted.text.lower()
     found = 0
     for raw in lines:
@@ -157,7 +160,7 @@ def _fitting(lines: Iterable[bytes], wanted: Lines) -> Iterator[tuple[bytes, Log
             return
         if (
             line is None
-            or wanted.call_id not in (None, line.call_id)
+            or (call_ids is not None and line.call_id not in call_ids)
             or (wanted.until_us is not None and line.at_us > wanted.until_us)
             or text not in line.text.lower()
         ):

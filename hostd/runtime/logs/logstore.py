@@ -46,6 +46,7 @@ from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.pool.in_order import in_order
+from hostd.runtime.logs.call_tree import CallTree
 from hostd.runtime.logs.logread import Cursor, Lines, Part, decoded, last_lines, merged
 from hostd.runtime.logs.long_tails import first_page, tail_pages, within_bytes
 from hostd.runtime.logs.segments import ID, SegmentedLog, find_logs, note_like
@@ -75,6 +76,8 @@ ENDED_MAX = 10_000
 SYSTEM_LINES_MAX = 100
 """At the end of a file, that are passed over in search of a container's own last line."""
 PREFIX_CHARS_MIN = 7
+LOOK_S = 0.2
+"""So often a follower of a silent run looks whether the run has ended."""
 PRUNE_EVERY_BYTES = 16 * 2**20
 
 _STREAMS: dict[str, Literal["stdout", "stderr", "system"]] = {
@@ -121,12 +124,21 @@ class _Source:
     """Of the container's last own line; None: only the file knows."""
     newest_us: int | None = None
     """The newest line of any origin has this time. None means that only the file knows it."""
+    oldest_us: int | None = None
+    """The oldest line has this time. None means that only the file knows it, or it has none."""
     last_call: str | None = None
     function_id: str = ""
 
     @property
     def size(self) -> int:
         return self.written_bytes + self.unwritten_bytes
+
+    def may_have(self, wanted: Lines) -> bool:
+        """Return False if all its lines are known to lie outside the wanted time."""
+        if self.oldest_us is None or self.newest_us is None:
+            return True
+        is_later = wanted.until_us is not None and self.oldest_us > wanted.until_us
+        return self.newest_us >= wanted.since_us and not is_later
 
 
 class _Write(NamedTuple):
@@ -171,6 +183,17 @@ class WrittenLog(NamedTuple):
 def last_lines_of(logs: Iterable[WrittenLog], wanted: Lines) -> list[LogLine]:
     """Return the last lines of several logs together. This blocks."""
     return last_lines((part for each in logs for part in each.parts()), wanted)
+
+
+def _spans_of(logs: dict[str, WrittenLog]) -> dict[str, tuple[int, int]]:
+    """Return the times of each log's first and last line. This blocks."""
+    spans = {}
+    for name, written in logs.items():
+        first = written.files.first_line()
+        last = last_lines_of([written], Lines(count=1))
+        if first is not None and last:
+            spans[name] = first.at_us, last[0].at_us
+    return spans
 
 
 def _jobs_of(logs: dict[str, WrittenLog]) -> dict[str, str]:
@@ -263,6 +286,8 @@ class LogStore:
         self._live: set[str] = set()
         self._ended: OrderedDict[str, None] = OrderedDict()
         self._followers: dict[str, list[_Follower]] = {}
+        self._trees: dict[CallTree, _Follower | None] = {}
+        """The runs that are being read, each with its follower if it has one."""
         self._total = 0
         self._waiting_bytes = 0
         self._since_prune = 0
@@ -292,6 +317,12 @@ class LogStore:
                 source.is_lasting = True
                 self._lasting_bytes += source.counted_bytes
 
+    def note_nested(self, call_id: str, origin: str, parent_id: str) -> None:
+        """Add a call that begins to the runs that are being read, if its parent belongs to them."""
+        for tree in self._trees:
+            tree.note_nested(call_id, parent_id)
+            tree.note_nested(origin, parent_id)  # Its own nested calls name it by this id.
+
     def append(self, line: LogLine, app_id: str) -> None:
         """Keep a line and hand it to those who follow. Never raises, never waits."""
         source = self._source(line.container_id, app_id)
@@ -303,6 +334,9 @@ class LogStore:
             for ident in (line.container_id, line.call_id, app_id):
                 for follower in self._followers.get(ident or "", ()):
                     follower.add(line)
+        for tree, reader in self._trees.items():
+            if reader is not None and line.call_id in tree.ids and line.call_id not in tree.hidden:
+                reader.add(line)
 
     def last_at_us(self, container_id: str) -> int:
         """The time of the last line here that a container wrote itself; 0: there is none.
@@ -405,6 +439,8 @@ class LogStore:
             self._note_call(line.call_id, line.container_id)
         source.touched_us = line.at_us
         source.newest_us = max(source.newest_us or 0, line.at_us)
+        if not source.size or line.at_us < (source.oldest_us or 0):
+            source.oldest_us = line.at_us
         self._unwritten.add(source)
         self._flush_later()
         if source.skipped is not None or self._lacks_memory(source):
@@ -596,7 +632,7 @@ class LogStore:
 
     def close(self) -> None:
         """Write what waits; end the thread and all followers. Idempotent."""
-        for followers in self._followers.values():
+        for followers in (*self._followers.values(), filter(None, self._trees.values())):
             for follower in followers:
                 follower.is_over = True
                 follower.filled.set()
@@ -640,7 +676,17 @@ class LogStore:
 
     # --- reading -------------------------------------------------------------------------------
 
-    async def read(
+    @contextlib.contextmanager
+    def watch_calls(self) -> Iterator[CallTree]:
+        """Yield a tree that is told of each nested call that begins while this lasts."""
+        tree = CallTree()
+        self._trees[tree] = None
+        try:
+            yield tree
+        finally:
+            del self._trees[tree]
+
+    async def read(  # noqa: PLR0913 - all but one are keywords
         self,
         ident: str,
         *,
@@ -651,6 +697,8 @@ class LogStore:
         text: str = "",
         function_id: str = "",
         ask_elsewhere: Callable[[Lines], Awaitable[Sequence[Sequence[LogLine]]]] | None = None,
+        tree: CallTree | None = None,
+        has_waiting_calls: Callable[[Sequence[str]], Awaitable[bool]] | None = None,
     ) -> AsyncGenerator[LogLine]:
         """The last lines of an app, container or call; then new ones until it ends.
 
@@ -658,6 +706,9 @@ class LogStore:
         lines it missed. With ``until_us`` the last lines until then, with ``text`` those that
         contain it, with ``function_id`` those of its containers. ``ask_elsewhere`` returns the
         answers of other hosts for one page.
+
+        With a ``tree`` from ``watch_calls``, the lines are those of its calls. They end when none
+        of these runs, and ``has_waiting_calls`` finds none that will run later.
 
         Raises:
             NotFoundError: nothing is known of this id, or its log is gone.
@@ -668,16 +719,17 @@ class LogStore:
         try:
             ident = self._whole(ident)
         except NotFoundError:
-            if not elsewhere:
+            if not elsewhere and (tree is None or self._calls.keys().isdisjoint(tree.ids)):
                 raise
-        follower = _Follower(ident, is_over=ident not in self._live)
-        if follow:
-            self._followers.setdefault(ident, []).append(follower)
+        if since_us or until_us is not None:
+            await self._learn_spans(self._chosen(function_id or ident, tree))
+        follower = self._subscribe(ident, tree) if follow else None
         try:
+            if tree is not None or (ident in self._calls and not function_id):
+                wanted = replace(wanted, call_ids=tree.visible() if tree else frozenset([ident]))
+            names = self._chosen(function_id or ident, tree)
             # No await between the subscription and the sizes: no line is missed or read twice.
-            logs = await self.written(self._sources_of(function_id or ident))
-            if ident in self._calls and not function_id:
-                wanted = replace(wanted, call_id=ident)
+            logs = await self.written(e for e in names if self._sources[e].may_have(wanted))
 
             async def earlier(asked: Lines) -> list[LogLine]:
                 others = await ask_elsewhere(asked) if elsewhere and ask_elsewhere else ()
@@ -689,14 +741,52 @@ class LogStore:
                 async for page in pages:
                     for line in page:
                         yield line
-            if follow:
-                async for line in _followed(follower):
+            if follower is not None:
+                has_ended = partial(self._has_ended, tree, has_waiting_calls) if tree else None
+                async for line in _followed(follower, has_ended):
                     is_its = line.container_id in self._calls.get(function_id, ())
                     if (is_its or not function_id) and text.lower() in line.text.lower():
                         yield line
         finally:
-            if follow:
+            if follower is not None and tree is None:
                 self._forget(follower)
+
+    def _subscribe(self, ident: str, tree: CallTree | None) -> _Follower:
+        """Return a follower of a tree of calls, which ends with its watch, or else of an id."""
+        follower = _Follower(ident, is_over=tree is None and ident not in self._live)
+        if tree is None:
+            self._followers.setdefault(ident, []).append(follower)
+        else:
+            self._trees[tree] = follower
+        return follower
+
+    def _chosen(self, ident: str, tree: CallTree | None) -> list[str]:
+        """Return the containers that have lines of a tree of calls, or else of an id."""
+        if tree is None:
+            return self._sources_of(ident)
+        names = {name for call_id in tree.visible() for name in self._calls.get(call_id, ())}
+        return [name for name in names if name in self._sources]
+
+    async def _learn_spans(self, names: Iterable[str]) -> None:
+        """Find out once when the logs of earlier daemons begin and end."""
+        logs = await self.written(e for e in names if self._sources[e].oldest_us is None)
+        spans = await asyncio.to_thread(_spans_of, logs) if logs else {}
+        for name, (oldest_us, newest_us) in spans.items():
+            if (source := self._sources.get(name)) is not None:
+                source.oldest_us = oldest_us
+                source.newest_us = max(source.newest_us or 0, newest_us)
+
+    async def _has_ended(
+        self,
+        tree: CallTree,
+        has_waiting_calls: Callable[[Sequence[str]], Awaitable[bool]] | None,
+    ) -> bool:
+        if not self._live.isdisjoint(tree.ids):
+            return False
+        count = len(tree.ids)
+        if has_waiting_calls is not None and await has_waiting_calls(tuple(tree.ids)):
+            return False
+        return len(tree.ids) == count  # A call that began during that look may have spawned others.
 
     async def last_of(self, containers: Iterable[str], wanted: Lines) -> list[LogLine]:
         """The last lines of these containers, as far as they have any here."""
@@ -784,7 +874,8 @@ class LogStore:
         return LogStatistics(
             containers=len(self._sources),
             bytes=self._total,
-            followers=sum(map(len, self._followers.values())),
+            followers=sum(map(len, self._followers.values()))
+            + sum(map(bool, self._trees.values())),
             dropped=sum(
                 e.lines_before for s in self._sources.values() for e in s.files.segments[1:2]
             ),
@@ -798,7 +889,9 @@ def _page(
     return within_bytes(merged(wanted.count, *elsewhere, found), wanted) if elsewhere else found
 
 
-async def _followed(follower: _Follower) -> AsyncIterator[LogLine]:
+async def _followed(
+    follower: _Follower, has_ended: Callable[[], Awaitable[bool]] | None = None
+) -> AsyncIterator[LogLine]:
     """New lines until the object ends. Waits as long as it lives: the reader cancels."""
     while True:
         while follower.lines:
@@ -811,7 +904,13 @@ async def _followed(follower: _Follower) -> AsyncIterator[LogLine]:
         if follower.is_over:
             return
         follower.filled.clear()
-        await follower.filled.wait()
+        if has_ended is None:
+            await follower.filled.wait()
+        elif await has_ended():
+            follower.is_over = True
+        else:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(follower.filled.wait(), LOOK_S)
 
 
 def _write(write: _Write) -> WrittenLog:

@@ -189,6 +189,12 @@ class SegmentedLog:
                 if note := _gap_before(opened, number):
                     yield note
 
+    def first_line(self) -> LogLine | None:
+        """Return the log's first line, or None if it has none."""
+        with self._opened() as opened:
+            lines = (decoded(raw) for _, file in opened for raw in file)
+            return next(filter(None, lines), None)
+
     def read_on(self, cursor: Cursor) -> tuple[list[LogLine], Cursor]:
         """Return a page of the lines after a cursor. At offset 0, its time finds the place."""
         with self._opened() as opened:

@@ -221,6 +221,8 @@ class CallDetails(TypedDict):
     origin: str
     app: str
     is_request: bool
+    failed_at_us: int | None
+    failed_input: int | None
     callback: CallbackInfo | None
     attempts: list[AttemptInfo]
 
@@ -246,6 +248,8 @@ class CallInfo(TypedDict):
     origin: str
     app: str
     is_request: bool
+    failed_at_us: int | None
+    failed_input: int | None
 
 class CallInputs(TypedDict):
     id: str
@@ -260,6 +264,13 @@ class CallNode(TypedDict):
     inputs_done: int
     children: list[CallNode]
     parent: str
+    is_truncated: bool
+
+class CallRun(TypedDict):
+    id: str
+    rows: list[RunRow]
+    first_failure: RunFailure | None
+    until_us: int
     is_truncated: bool
 
 class CallbackInfo(TypedDict):
@@ -1207,6 +1218,7 @@ class LogLine(TypedDict):
     call_id: str | None
     input: int | None
     rank: NotRequired[int]
+    function: NotRequired[str]
 
 class LostObject(TypedDict):
     name: str
@@ -1545,6 +1557,13 @@ class RunComparison(TypedDict):
     unmatched: list[str]
     namesakes: list[str]
 
+class RunFailure(TypedDict):
+    call_id: str
+    function: str
+    input: int | None
+    at_us: int
+    error: dict[str, Any] | None
+
 class RunGroup(TypedDict):
     id: str
     arguments: dict[str, str]
@@ -1564,6 +1583,18 @@ class RunMetric(TypedDict):
     curves: list[MetricCurve]
     rank: int | None
     other_ranks: list[MetricCurve]
+
+class RunRow(TypedDict):
+    call_id: str
+    function: str
+    depth: int
+    calls: int
+    state: Literal["cancelled", "failed", "queued", "running", "succeeded"]
+    created_at_us: int
+    finished_at_us: int | None
+    inputs_total: int
+    inputs_done: int
+    inputs_failed: int
 
 class RunScore(TypedDict):
     metric: str

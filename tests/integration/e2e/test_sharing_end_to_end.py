@@ -11,6 +11,7 @@ import hostd
 from hostd.errors import ConflictError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.sdk.api import API, routes
+from hostd.sdk.logs import read_lines
 from tests.cluster.lab import wait_for
 from tests.daemon_process import free_port
 from tests.support.job_users import User
@@ -37,6 +38,26 @@ def train(who: str = ""):
 @app.function(schedule=hostd.Cron("0 0 1 1 *"))
 def nightly():
     raise RuntimeError("the warehouse is away")
+"""
+NESTED = """
+import contextlib, time, hostd
+app = hostd.App("{name}")
+
+@app.function()
+def inner():
+    print("salary", flush=True)
+    raise ValueError("salary")
+
+@app.function()
+def outer():
+    with contextlib.suppress(ValueError):
+        inner.remote()
+    print("waits", flush=True)
+    while not hostd.Dict.from_name("{name}").get("open"):
+        time.sleep(0.05)
+    with contextlib.suppress(ValueError):
+        inner.remote()
+    print("ends", flush=True)
 """
 
 
@@ -115,6 +136,26 @@ def test_readers_of_an_app_do_not_read_each_others_calls(lab, name):
     with pytest.raises(PermissionDeniedError, match="belongs to bob"):
         lab.eve.client.request("GET", f"/api/v1/calls/{calls[0]}/result")
     assert lab.ada.client.request("GET", f"/api/v1/calls/{calls[0]}/result")["result"]
+
+
+def test_a_shared_call_does_not_show_the_lines_and_errors_of_its_nested_calls(lab, name):
+    (lab.ada.directory / "nested.py").write_text(NESTED.format(name=name))
+    lab.ada.run("deploy", "nested.py")
+    outer = hostd.Function.from_name(name, "outer", client=lab.ada.client)
+    gate = hostd.Dict.from_name(name, create_if_missing=True, client=lab.ada.client)
+    gate["open"] = False
+    call = outer.spawn()
+    lab.ada.run("calls", "share", call.object_id, "--with", "eve")
+    wait_for("its first nested call", lambda: "waits" in lab.ada.run("logs", call.object_id).stdout)
+    followed = read_lines(lab.eve.client, call.object_id, tail=100, follow=True)
+    assert "1 nested call is not shared with you" in next(followed)["text"]
+    assert next(followed)["text"] == "waits"
+    gate["open"] = True
+    assert [line["text"] for line in followed] == ["ends"]
+    assert lab.ada.run("logs", call.object_id).stdout.count("[inner] salary") == 2
+    for command in (["logs"], ["calls", "show"], ["explain"]):
+        assert "salary" not in lab.eve.run(*command, call.object_id).stdout
+    assert "ValueError: salary" in lab.ada.run("calls", "show", call.object_id).stdout
 
 
 def test_an_earlier_version_is_shared_and_unshared_with_its_app(lab, name):

@@ -18,6 +18,7 @@ from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX
 from hostd.runtime.logs import logread, logstore
 from hostd.runtime.logs.logread import Cursor
 from hostd.runtime.logs.logstore import GATHER_S, LogStore
+from hostd.runtime.logs.segments import SegmentedLog
 from tests.fakes.virtual_clock import VirtualClock
 
 APP, OTHER_APP = "ap-00000001", "ap-00000002"
@@ -62,6 +63,43 @@ def line(text: str, at_us: int, *, source: str = ONE, call: str | None = None) -
 
 async def texts(store: LogStore, ident: str, *, tail: int = 100, follow: bool = False) -> list[str]:
     return [each.text async for each in store.read(ident, tail=tail, follow=follow)]
+
+
+async def test_a_range_of_time_reads_only_the_logs_that_reach_into_it(
+    opened: Opener, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = opened()
+    for night in range(30):
+        for second in range(3):
+            at_us = NOW_US + night * 100 + second
+            store.append(line(f"{night}.{second}", at_us, source=f"ct-{night:08}"), APP)
+    store.close()
+    store, read = opened(), list[str]()
+
+    async def between(first: int, last: int) -> list[str]:
+        lines = store.read(APP, tail=100, since_us=NOW_US + first, until_us=NOW_US + last)
+        return [each.text async for each in lines]
+
+    assert await between(502, 600) == ["5.2", "6.0"]
+    parts = SegmentedLog.parts
+    monkeypatch.setattr(
+        SegmentedLog, "parts", lambda log, size: read.append(log.path.stem) or parts(log, size)
+    )
+    assert await between(701, 799) == ["7.1", "7.2"]
+    assert read == ["ct-00000007"]
+
+
+async def test_a_call_that_begins_and_ends_while_its_run_is_looked_up_is_in_the_log(
+    opened: Opener,
+) -> None:
+    store = opened()
+    with store.watch_calls() as tree:
+        store.note_nested(OTHER_CALL, OTHER_CALL, CALL)
+        store.note_nested("fc-stranger", "fc-stranger", "fc-elsewhere")
+        store.append(line("nested", NOW_US, call=OTHER_CALL), APP)
+        store.append(line("of another run", NOW_US + 1, call="fc-stranger"), APP)
+        tree.complete([CALL])
+        assert [each.text async for each in store.read(CALL, tail=9, tree=tree)] == ["nested"]
 
 
 async def test_lines_are_read_at_once_and_whole(opened: Opener) -> None:

@@ -31,6 +31,7 @@ from hostd.shared.units import (
     memory_text,
     parse_duration,
     parse_moment,
+    parse_past_moment,
     parse_size,
     round_up,
     spell_duration,
@@ -116,7 +117,9 @@ def test_no_flag_has_a_parser_of_its_own() -> None:
         or re.search(words, each.help or "")
     }
     counts = {"share set --max-gpu-hours"}
-    moments = {"events --since", "events --until"}
+    moments = {
+        f"{name} --{end}" for name in ("events", "logs", "model logs") for end in ("since", "until")
+    }
     assert amounts - counts - moments == {*DURATION_FLAGS, *SIZE_FLAGS, *JOB_FLAGS}
 
 
@@ -257,6 +260,37 @@ def test_any_text_is_an_amount_or_none(text: str) -> None:
 def test_a_point_in_time_is_read_as_slurm_reads_it(text: str, expected: str | None) -> None:
     at_s = parse_moment(text, time.mktime((2027, 3, 10, 12, 30, 0, 0, 0, -1)))
     assert (at_s and time.strftime("%F %T", time.localtime(at_s))) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        *((each, "2027-03-10 11:00:00") for each in ("90m", "1h30m", "-90min", "90 minutes ago", "now-90m", "11:00", "11am", "today 11:00", "2027-03-10 11:00", "2027-03-10T11:00:00")),
+        *((each, "2027-03-09 00:00:00") for each in ("yesterday", "Yesterday", "2027-03-09")),
+        ("yesterday 18:00", "2027-03-09 18:00:00"),
+        ("today", "2027-03-10 00:00:00"),
+        ("18:00", "2027-03-10 18:00:00"),
+        ("now", "2027-03-10 12:30:00"),
+        ("+1h", "2027-03-10 13:30:00"),
+        *((each, None) for each in ("", "5", "2027", "soon", "25:00", "2027-02-30", "ago", "2027-03-10T11:00+25:00")),
+    ],
+)  # fmt: skip
+def test_a_past_time_is_read_as_docker_and_journalctl_read_it(
+    text: str, expected: str | None
+) -> None:
+    at_s = parse_past_moment(text, time.mktime((2027, 3, 10, 12, 30, 0, 0, 0, -1)))
+    assert (at_s and time.strftime("%F %T", time.localtime(at_s))) == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("2027-01-15T08:00:00.25Z", "2027-01-15 08:00:00.250000000 UTC", "1800000000.25"),
+        *("2027-01-15T09:30:00.25+01:30", "2027-01-15T03:00:00.25-0500", "@1800000000.25"),
+    ],
+)
+def test_a_past_time_with_a_zone_does_not_depend_on_the_local_one(text: str) -> None:
+    assert parse_past_moment(text, 0) == 1_800_000_000.25
 
 
 @pytest.mark.parametrize("length_us", [0, 1, 999, 999_499, 999_999, 59_949_999, 59_999_999, 2592e8])

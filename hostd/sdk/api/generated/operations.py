@@ -283,6 +283,7 @@ OPERATIONS = {
     "show_provider": "GET /api/v1/sign-in/provider",
     "show_queue": "GET /api/v1/jobs",
     "show_result": "GET /api/v1/calls/{}/result",
+    "show_run": "GET /api/v1/calls/{}/run",
     "show_sandbox": "GET /api/v1/sandboxes/{}",
     "show_sandbox_request": "GET /api/v1/sandbox-requests/{}",
     "show_secret": "GET /api/v1/secrets/{}",
