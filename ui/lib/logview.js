@@ -17,7 +17,7 @@ const CONTROLS = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1
 /** What a terminal would show in the end: progress bars write over their line. @param {string} text */
 export const plain = (text) => text.slice(text.replace(/\r+$/, "").lastIndexOf("\r") + 1).replace(CONTROLS, "");
 
-/** @typedef {{at_us: number, container_id: string, stream: string, text: string, input?: number, rank?: number}} Line */
+/** @typedef {{at_us: number, container_id: string, stream: string, text: string, call_id?: string | null, function?: string, input?: number, rank?: number}} Line */
 
 /** Lines in blocks; a block that did not change is not drawn again. */
 export class Lines {
@@ -110,6 +110,8 @@ export function LogView({ of, ofTasks, ranks = 0 }) {
     return () => clearTimeout(timer);
   });
   const named = of.startsWith("ap-");
+  // A call's log also has the lines of its nested calls.
+  const functionOf = (/** @type {Line} */ line) => (line.function && (named || (of.startsWith("fc-") && !line.call_id?.startsWith(of))) ? html`<i>${line.function}</i>` : null);
   return html`<section class="logs" aria-label="Log">
     <div class="toolbar">
       <input type="search" placeholder="Search the whole log" aria-label="Search the whole log" value=${typed} onInput=${(/** @type {any} */ e) => setTyped(e.target.value)} />
@@ -122,7 +124,7 @@ export function LogView({ of, ofTasks, ranks = 0 }) {
     <div class="lines" ref=${frame} onScroll=${onScroll} tabindex="0" role="log">
       ${problem ? html`<p class="muted">${problem}</p>` : !shown.count ? html`<p class="muted">No lines ${text ? "with this" : "yet"}</p>` : null}
       ${older === "busy" ? html`<p class="muted">Reading earlier lines</p>` : null}
-      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : ofTasks && line.input != null ? html`<i>${line.input}</i>` : null}${line.rank != null ? html`<i>rank ${line.rank}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
+      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : ofTasks && line.input != null ? html`<i>${line.input}</i>` : null}${functionOf(line)}${line.rank != null ? html`<i>rank ${line.rank}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
     </div>
   </section>`;
 }
@@ -152,7 +154,7 @@ async function followLog(address, signal, take) {
   let latest = 0;
   for (;;) {
     try {
-      return await read(address({ follow: 1, ...(latest && { since_us: latest + 1 }) }), signal, (line) => ((latest = line.at_us), take(line)));
+      return await read(address({ follow: 1, ...(latest && { since_us: latest + 1, resumed: 1 }) }), signal, (line) => ((latest = line.at_us), take(line)));
     } catch (/** @type {any} */ error) {
       if (signal.aborted || error.status <= 500) throw error;
       await new Promise((done) => setTimeout(done, AGAIN_MS));

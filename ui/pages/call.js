@@ -1,6 +1,7 @@
 import { html, useState } from "../vendor/preact.js";
 import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
+import { FirstFailure, RunCalls } from "../lib/call_run.js";
 import { bytes, duration, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { useOriginForOthers } from "../lib/origin.js";
@@ -26,12 +27,15 @@ export default function Call({ id }) {
   const app = useResource(call ? `/apps/${call.app_id}` : null).data;
   const sharing = useAccess(call && !isJob(call.id, call.function_id) ? call.id : null);
   const isOpen = allows(sharing, "see");
+  const found = useResource(call && isOpen && !isJob(call.id, call.function_id) ? `/calls/${call.id}/run` : null, "work").data;
+  const run = found?.rows.length > 1 ? found : null;
   const tab = isOpen ? query("tab", call?.error?.traceback ? "error" : "time") : "time";
   const open = call && !call.finished_at_us;
   const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${lacks(sharing, "change")} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
   return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${call && isOpen && html`<${Sharing} kind="call" of=${sharing} />${cancel}`} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`
+      ${run && html`<${FirstFailure} run=${run} />`}
       ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines.filter((/** @type {string} */ line) => !/^(attempt |note: .* are private;)/.test(line))} open=${call.state === "queued"} />` : null}</div>` : null}
       ${sharing.access === "none" && html`<${Private} of=${sharing} />`}
       <${Facts} rows=${[
@@ -42,6 +46,7 @@ export default function Call({ id }) {
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],
       ]} />
+      ${run && html`<${RunCalls} run=${run} />`}
       ${why?.attempts?.length ? html`<${Attempts} attempts=${why.attempts} isMap=${call.kind === "map"} />` : null}
       <${Tabs} tabs=${[["time", "Where the time went"], ...(isOpen ? tabsOfReaders(call) : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text" tabindex="0">${call.error.traceback || call.error.detail}</pre>${call.error.hint ? html`<p>Hint: ${call.error.hint}</p>` : null}`

@@ -38,6 +38,8 @@ def test_function_is_tried_with_a_form_and_its_call_has_graph_and_files(tab, api
     one.wrong[:] = [each for each in one.wrong if "status of 4" not in each]  # the refusal
 
     form.get_by_role("link").click()
+    run = page.get_by_role("table", name="Calls of this run")
+    expect(run.get_by_role("row", name="morning")).to_contain_text("succeeded")
     page.get_by_role("tab", name="Call graph").click()
     expect(page.get_by_role("cell", name="└ morning")).to_be_visible()
     page.get_by_role("tab", name="Artifacts").click()
