@@ -23,10 +23,9 @@ def measure(station: int) -> float:
 
 
 @app.function(schedule=hostd.Cron("30 2 * * *", timezone="Europe/Berlin"), timeout=3_600)
-def report() -> str:
+def report(due: datetime.date) -> str:
     values = list(measure.map(range(6)))
-    today = datetime.date.today().isoformat()
-    history[today] = sum(values) / len(values)
+    history[due.isoformat()] = sum(values) / len(values)
     lines = [f"{day}  {mean:6.3f} °C" for day, mean in sorted(history.items())]
     text = "\n".join(["mean over all stations", *lines[-7:]])
     print(text)
@@ -35,4 +34,4 @@ def report() -> str:
 
 if __name__ == "__main__":
     # Without a schedule: the same report from any program.
-    print(hostd.Function.from_name("nightly", "report").remote())
+    print(hostd.Function.from_name("nightly", "report").remote(datetime.date.today()))

@@ -340,7 +340,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         partial(scheduling.stager.run, content.prefetcher.stage),
         when_resumed(control.callbacks.deliver),
         when_resumed(control.notifier.notify_owners),
-        control.app_problems.alert_owners,
+        control.problem_alerts.alert_owners,
         FileAlerts(store, clock, state.history).run,
         DiskAlerts(
             store,

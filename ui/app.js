@@ -37,6 +37,7 @@ const ROUTES = /** @type {[string, Load][]} */ ([
   ["/sandboxes", () => import("./pages/sandboxes.js")],
   ["/sandboxes/:id", () => import("./pages/sandbox.js")],
   ["/schedules", () => import("./pages/schedules.js")],
+  ["/schedules/:id", () => import("./pages/schedule.js")],
   ["/objects", () => import("./pages/objects.js")],
   ["/secrets", () => import("./pages/secrets.js")],
   ["/endpoints", () => import("./pages/endpoints.js")],

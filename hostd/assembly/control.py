@@ -29,6 +29,7 @@ from hostd.control.apps.custom_domains import CustomDomains
 from hostd.control.apps.deployments import Deployments
 from hostd.control.apps.json_calls import JSONCalls
 from hostd.control.apps.pinned import EarlierVersions
+from hostd.control.apps.problem_alerts import ProblemAlerts
 from hostd.control.apps.problems import AppProblems
 from hostd.control.apps.registration import Registration
 from hostd.control.apps.results import Results
@@ -461,8 +462,10 @@ class Control:
         )
         self.shared_jobs = SharedJobs(store)
         self.job_rights = JobRights(store, self.host_directories)
-        runs = ScheduledJobs(store, self.jobs, self.job_rights)
-        self.schedules = Schedules(store=store, durable=work.durable, jobs=runs, clock=clock)
+        self.scheduled_jobs = ScheduledJobs(store, self.jobs, self.job_rights)
+        self.schedules = Schedules(
+            store=store, durable=work.durable, jobs=self.scheduled_jobs, clock=clock
+        )
         self.rereader = Rereader(work.job_results.saving, clock)
         settings = SettingsFiles(images, fs)
         self.comparisons = Comparisons(
@@ -491,8 +494,9 @@ class Control:
         )
         self.artifacts = Artifacts(store, clock, work.dispatcher, self.uploads)
         self.scheduled = ScheduledFunctions(store, clock, work.dispatcher, self.schedules)
-        self.app_problems = AppProblems(
-            store, clock, state.history, work.dispatcher, self.scheduled
+        self.app_problems = AppProblems(store, clock, work.dispatcher, self.scheduled)
+        self.problem_alerts = ProblemAlerts(
+            store, clock, state.history, work.dispatcher, self.app_problems
         )
         self.custom_domains = CustomDomains(config, cluster, work.dispatcher, state.certificates)
         self.deployments = Deployments(

@@ -104,7 +104,11 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Look at functions, and change how many containers they have.",
         "Functions and apps",
     ),
-    "schedule": ("schedule", "Look at schedules, pause them, run them now.", "Functions and apps"),
+    "schedule": (
+        "schedule",
+        "Look at schedules, pause them, and run them now or for past dates.",
+        "Functions and apps",
+    ),
     "environment": (
         "environment",
         "Separate apps, data and secrets: dev, prod.",

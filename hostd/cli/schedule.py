@@ -1,22 +1,28 @@
-"""hostctl schedule: list, history, pause, resume, run."""
+"""hostctl schedule: list, history, pause, resume, run, cancel."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from hostd.cli.colleagues import confirm_change, own_name
 from hostd.cli.group import CommandGroup
-from hostd.cli.output import Columns, print_list, print_record
+from hostd.cli.output import Columns, ColumnsOf, print_list, print_notes, print_record
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import age, duration, moment, plain
+from hostd.cli.work.backfill import due_text, follow_backfill
 from hostd.errors import NotFoundError
 from hostd.sdk.api import routes
 from hostd.shared.names import is_colleagues, meant_among, owner_note
+
+if TYPE_CHECKING:
+    from hostd.sdk.api.replies import ScheduleRun
+
+HISTORY_ROWS = 200
+RANGE_ROWS = 10_000
 
 
 def _when(item: Mapping[str, Any]) -> str:
@@ -27,27 +33,42 @@ def _when(item: Mapping[str, Any]) -> str:
     return f"every {months}{duration(schedule['seconds'] * 1e6) if schedule['seconds'] else ''}"
 
 
+def _state(item: Mapping[str, Any]) -> str:
+    return "paused" if item["is_paused"] and item["state"] == "ok" else str(item["state"])
+
+
 COLUMNS: Columns = (
     ("FUNCTION", lambda item: item["function"]),
     ("ENVIRONMENT", lambda item: item["environment"]),
     ("WHEN", _when),
     ("NEXT", lambda item: moment(item["next_at_us"]) if item["next_at_us"] else "paused"),
     ("LAST CALL", lambda item: item["last_call_id"] or "-"),
-    ("STATE", lambda item: "failing" if item.get("is_failing") else "ok"),
+    ("STATE", _state),
     ("OWNER", lambda item: item.get("owner") or "-"),
 )
-FIRES: Columns = (
-    ("DUE", lambda item: moment(item["due_at_us"])),
+RUNS: ColumnsOf[ScheduleRun] = (
+    ("DUE", due_text),
+    ("STATE", lambda item: item["state"]),
+    ("STARTED BY", lambda item: item["cause"] if item["id"] else "-"),
     (">AGE", lambda item: age(item["at_us"])),
-    ("OUTCOME", lambda item: item["outcome"]),
-    ("CALL", lambda item: item["id"] or "-"),
-    ("STATE", lambda item: item.get("state") or "-"),
-    ("ERROR", lambda item: item.get("error") or ""),
+    ("RUN", lambda item: item["id"] or "-"),
+    ("REASON", lambda item: item["reason"]),
+)
+_first_option = click.option(
+    "--from",
+    "first",
+    metavar="DATE",
+    default="",
+    help="The first day, such as 2027-01-31, or a time, such as 2027-01-31T02:00."
+    " It is in the schedule's time zone.",
+)
+_last_option = click.option(
+    "--to", "last", metavar="DATE", default="", help="The last day or time (default: now)."
 )
 
 
-def _path(settings: Settings, ref: str, environment: str | None, rest: str) -> str:
-    """Return a route of the schedule that an id, ``app.function`` or a job's name means."""
+def _find(settings: Settings, ref: str, environment: str | None, *, changes: bool = True) -> str:
+    """Return the id of the schedule that an id, ``app.function`` or a job's name means."""
     listed = settings.api.call(routes.list_schedules())["items"]
     listed = [each for each in listed if environment in (None, each["environment"])]
     who = own_name(settings)
@@ -63,14 +84,14 @@ def _path(settings: Settings, ref: str, environment: str | None, rest: str) -> s
     owner = found[0]["owner"]
     if is_colleagues(ref, who, name=name, owner=owner):
         print(plain(f"warning: {owner_note('schedule', name, owner)}"), file=sys.stderr)
-        if rest != "fires":
+        if changes:
             confirm_change(settings, "schedule", ref, name=name, owner=owner)
-    return f"/api/v1/schedules/{quote(found[0]['id'], safe='')}/{rest}"
+    return found[0]["id"]
 
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Look at schedules, pause them, run them now."""
+    """Look at schedules, pause them, and run them now or for past dates."""
 
 
 @command.command("list")
@@ -83,11 +104,20 @@ def list_schedules(settings: Settings) -> None:
 @command.command("history")
 @environment_option
 @click.argument("function", metavar="APP.FUNCTION|JOB")
+@_first_option
+@_last_option
 @click.pass_obj
-def history(settings: Settings, function: str, environment: str | None) -> None:
-    """List the last times at which a schedule was due, and the resulting calls."""
-    reply = settings.request("GET", _path(settings, function, environment, "fires"))
-    print_list(settings, reply, FIRES)
+def history(
+    settings: Settings, function: str, environment: str | None, first: str, last: str
+) -> None:
+    """List a schedule's due times, newest first, and what has come of each."""
+    schedule_id = _find(settings, function, environment, changes=False)
+    limit = RANGE_ROWS if first else HISTORY_ROWS
+    call = routes.list_schedule_runs(schedule_id, first=first, last=last, limit=limit)
+    reply = settings.api.call(call, retry=True)
+    print_list(settings, reply, RUNS)
+    if len(reply["items"]) == limit:
+        print_notes(settings, [f"these are the last {limit:,}; --from and --to show others"])
 
 
 @command.command("pause")
@@ -96,7 +126,7 @@ def history(settings: Settings, function: str, environment: str | None) -> None:
 @click.pass_obj
 def pause(settings: Settings, function: str, environment: str | None) -> None:
     """Pause a schedule. Runs that are due while it is paused are skipped."""
-    record = settings.change("POST", _path(settings, function, environment, "pause"))
+    record = settings.api.call(routes.pause(_find(settings, function, environment)), retry=True)
     print_record(settings, record, [("paused", record["function"])])
 
 
@@ -106,15 +136,68 @@ def pause(settings: Settings, function: str, environment: str | None) -> None:
 @click.pass_obj
 def resume(settings: Settings, function: str, environment: str | None) -> None:
     """Resume a paused schedule."""
-    record = settings.change("POST", _path(settings, function, environment, "resume"))
-    print_record(settings, record, [("next", moment(record["next_at_us"]))])
+    record = settings.api.call(routes.resume(_find(settings, function, environment)), retry=True)
+    print_record(settings, record, [("next", moment(record["next_at_us"] or 0))])
 
 
 @command.command("run")
 @environment_option
 @click.argument("function", metavar="APP.FUNCTION|JOB")
+@_first_option
+@_last_option
+@click.option(
+    "--skip-succeeded",
+    is_flag=True,
+    help="Run only the due times that have not succeeded. Without --from, all recorded ones count.",
+)
+@click.option(
+    "--parallel",
+    type=click.IntRange(1, 256),
+    metavar="N",
+    help='How many runs may be open at once (default: 1, or 4 for overlap="allow").',
+)
+@click.option("--detach", is_flag=True, help="Queue the runs, and do not wait for them.")
 @click.pass_obj
-def run_now(settings: Settings, function: str, environment: str | None) -> None:
-    """Call a scheduled function or queue a scheduled job now, regardless of its schedule."""
-    record = settings.change("POST", _path(settings, function, environment, "run"))
-    print_record(settings, record, [(record["kind"], record["id"])])
+def run(
+    settings: Settings,
+    function: str,
+    environment: str | None,
+    *,
+    first: str,
+    last: str,
+    skip_succeeded: bool,
+    parallel: int | None,
+    detach: bool,
+) -> None:
+    """Start a run now, or run a range of past due times.
+
+    With --from or --skip-succeeded, it starts a backfill: each due time of the range gets a run
+    that knows that time, the oldest first. The command waits for them, and fails unless all of them
+    succeed. They go on if you interrupt it.
+    """
+    if not (first or skip_succeeded) and (last or parallel):
+        raise click.UsageError("--to and --parallel need --from or --skip-succeeded")
+    schedule_id = _find(settings, function, environment)
+    if not (first or skip_succeeded):
+        record = settings.api.call(routes.run_now(schedule_id), retry=True)
+        print_record(settings, record, [(record["kind"], record["id"])])
+        return
+    body = {"first": first, "last": last, "skip_succeeded": skip_succeeded, "parallel": parallel}
+    queued = settings.api.call(routes.backfill_schedule(schedule_id, body=body), retry=True)
+    count = len(queued["due_at_us"])
+    if detach or not count:
+        text = f"{count:,} due times" if count else "nothing, since no due time lacks a success"
+        print_record(settings, {"id": schedule_id, **queued}, [("queued", text)])
+        return
+    follow_backfill(settings, schedule_id, function, queued)
+
+
+@command.command("cancel")
+@environment_option
+@click.argument("function", metavar="APP.FUNCTION|JOB")
+@click.pass_obj
+def cancel(settings: Settings, function: str, environment: str | None) -> None:
+    """Cancel a schedule's waiting and running runs, such as a backfill's. The schedule goes on."""
+    schedule_id = _find(settings, function, environment)
+    settings.api.call(routes.cancel_schedule_runs(schedule_id), retry=True, wait_s=60)
+    print_record(settings, {"id": schedule_id}, [("cancelled", f"the open runs of {function}")])

@@ -47,8 +47,11 @@ def command(settings: Settings) -> None:
         answer = None
     if answer is not None:
         fields["problems"] = answer["items"]
-        failing = [("failing", f"{each['function']}: {each['text']}") for each in answer["items"]]
-        lines += failing or [("apps", "no crash loop, no failing schedule")]
+        failing = [
+            ("late" if each["kind"] == "late" else "failing", f"{each['function']}: {each['text']}")
+            for each in answer["items"]
+        ]
+        lines += failing or [("apps", "no crash loop, no failing or late schedule")]
         lines += _copies(leader, fields)
     print_record(settings, {"id": record["host_id"], **record, **fields}, lines)
 

@@ -7,7 +7,11 @@ time runs once on the day when that time comes twice, and when it is left out, r
 from __future__ import annotations
 
 import calendar
+import sys
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from itertools import count, islice, takewhile
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
@@ -18,6 +22,7 @@ from hostd.model import Schedule
 SECONDS_MIN = 1.0
 """Of a period: shorter ones are loops, which functions can have themselves."""
 MONTH_S = 31 * 86_400
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def check(schedule: Schedule) -> None:
@@ -26,13 +31,13 @@ def check(schedule: Schedule) -> None:
     Raises:
         InvalidError: the expression or the time zone is not one, or the period is too short.
     """
+    try:
+        zone = ZoneInfo(schedule.timezone)
+    except (KeyError, OSError, ValueError) as error:
+        raise InvalidError(
+            f"time zone {schedule.timezone!r} is not known", hint='for example "Europe/Berlin"'
+        ) from error
     if schedule.cron is not None:
-        try:
-            zone = ZoneInfo(schedule.timezone)
-        except (KeyError, OSError, ValueError) as error:
-            raise InvalidError(
-                f"time zone {schedule.timezone!r} is not known", hint='for example "Europe/Berlin"'
-            ) from error
         try:
             if len(schedule.cron.split()) != 5:
                 raise CronSimError("Wrong number of fields")
@@ -55,29 +60,94 @@ def next_due_us(schedule: Schedule, *, anchor_us: int, after_us: int) -> int:
     Args:
         schedule: one that ``check`` let pass.
         anchor_us: where periods are counted from.
-        after_us: not before the anchor.
+        after_us: it may be before the anchor, from which periods are then counted backwards.
     """
+    return next(_due_after(schedule, anchor_us, after_us))
+
+
+def due_times(
+    schedule: Schedule, *, anchor_us: int, after_us: int, last_us: int, limit: int
+) -> list[int]:
+    """Return the first ``limit`` due times that are after one time and not after another."""
+    times = takewhile(lambda each: each <= last_us, _due_after(schedule, anchor_us, after_us))
+    return list(islice(times, limit))
+
+
+def latest_due_times(
+    schedule: Schedule, *, anchor_us: int, after_us: int, last_us: int, limit: int
+) -> list[int]:
+    """Return the last ``limit`` of those due times, without going through a long range."""
+    between = partial(due_times, schedule, anchor_us=anchor_us, last_us=last_us)
+    if len(times := between(after_us=after_us, limit=limit + 1)) <= limit:
+        return times
+    window_us = limit * 1_000_000
+    while len(between(after_us=last_us - window_us, limit=limit)) < limit:
+        window_us *= 2
+    return between(after_us=max(last_us - window_us, after_us), limit=sys.maxsize)[-limit:]
+
+
+def local_time(schedule: Schedule, at_us: int) -> datetime:
+    """Return a time in the schedule's time zone."""
+    return (_EPOCH + timedelta(microseconds=at_us)).astimezone(ZoneInfo(schedule.timezone))
+
+
+def parse_range_end(schedule: Schedule, text: str, *, is_last: bool = False) -> int:
+    """Read a date or a time, which is in the schedule's time zone unless it has an offset.
+
+    A date means the first moment of that day, or with ``is_last`` the last one. A time in whole
+    seconds likewise includes the rest of its second.
+
+    Raises:
+        InvalidError: it is not in the format of ISO 8601, or is not in this era.
+    """
+    try:
+        moment = datetime.fromisoformat(text.strip())
+    except ValueError:
+        moment = None
+    if moment is None or not 1971 <= moment.year < 9000:
+        raise InvalidError(
+            f"{text[:64]!r} is no date or time after 1970",
+            hint="write 2027-01-31, or 2027-01-31T02:00",
+        )
+    if moment.tzinfo is None:
+        moment = moment.replace(tzinfo=ZoneInfo(schedule.timezone))
+    if not is_last or moment.microsecond:
+        return _microseconds(moment)
+    if len(text.strip()) <= len("2027-01-31"):
+        return _microseconds(moment + timedelta(days=1)) - 1
+    return _microseconds(moment) + 999_999
+
+
+def _microseconds(moment: datetime) -> int:
+    return (moment - _EPOCH) // timedelta(microseconds=1)
+
+
+def _due_after(schedule: Schedule, anchor_us: int, after_us: int) -> Iterator[int]:
     if schedule.cron is not None:
         after = datetime.fromtimestamp(after_us // 1_000_000, ZoneInfo(schedule.timezone))
-        times_us = (round(each.timestamp()) * 1_000_000 for each in CronSim(schedule.cron, after))
-        # In the second pass of a repeated hour, cronsim still offers the times of the first.
-        return next(each for each in times_us if each > after_us)
+        for moment in CronSim(schedule.cron, after):
+            # In the second pass of a repeated hour, cronsim still offers the times of the first.
+            if (due_us := round(moment.timestamp()) * 1_000_000) > after_us:
+                yield (after_us := due_us)
+        return
     length_us = (schedule.seconds + schedule.months * MONTH_S) * 1e6
-    # The longest months make it an underestimate, from which a few steps lead to the answer.
-    count = max(int((after_us - anchor_us) / length_us), 1)
-    while (due_us := _moved(anchor_us, schedule, count)) <= after_us:
-        count += 1
-    return due_us
+    # Months are counted at their longest, so a few steps lead from this estimate to the answer.
+    first = int((after_us - anchor_us) / length_us)
+    while _moved(anchor_us, schedule, first) > after_us:
+        first -= 1
+    for number in count(first + 1):
+        if (due_us := _moved(anchor_us, schedule, number)) > after_us:
+            yield due_us
 
 
-def _moved(anchor_us: int, schedule: Schedule, count: int) -> int:
+def _moved(anchor_us: int, schedule: Schedule, periods: int) -> int:
     """The anchor, so many periods later."""
-    seconds_us = round(count * schedule.seconds * 1e6)
+    seconds_us = round(periods * schedule.seconds * 1e6)
     if not schedule.months:
         return anchor_us + seconds_us
-    anchor = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=anchor_us)
-    years, month = divmod(anchor.month - 1 + count * schedule.months, 12)
+    anchor = _EPOCH + timedelta(microseconds=anchor_us)
+    years, month = divmod(anchor.month - 1 + periods * schedule.months, 12)
     year = anchor.year + years
     day = min(anchor.day, calendar.monthrange(year, month + 1)[1])
     moved = anchor.replace(year=year, month=month + 1, day=day)
-    return (moved - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(microseconds=1) + seconds_us
+    return _microseconds(moved) + seconds_us

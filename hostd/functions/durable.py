@@ -165,6 +165,8 @@ class DurableCalls:
         """On the monotonic clock: until then apps of clients may be absent and come back."""
         self._abandoned: dict[CallId, int] = {}
         """The maps whose clients went before the last input, and until when these may come back."""
+        self.on_end: Callable[[FunctionId], None] = lambda _function_id: None
+        """Is called with the function of a call once the store has that call's end."""
 
     async def run(self) -> None:
         """Take up what is open in the store, then go on until cancelled."""
@@ -440,6 +442,7 @@ class DurableCalls:
         if self._running.get(running.id) is not running:
             return
         del self._running[running.id]
+        self.on_end(running.function_id)
         self._hungry.discard(running)
         lane = self._lane(running.function_id)
         lane.waiting_for_room.pop(running, None)

@@ -400,6 +400,11 @@ class Scheduler:
         pools = (pool for pool in self._engine.apps.pools.values() if pool.crashes)
         return [loop for pool in pools if (loop := failures.crash_loop(pool, now_us))]
 
+    def crashes_of(self, function_id: FunctionId) -> int:
+        """Return how many of a function's containers have crashed since one last answered."""
+        pool = self._engine.apps.pools.get(function_id)
+        return 0 if pool is None else pool.crashes
+
     def _end_calls(self, app: App, error: Error) -> None:
         calls = self._engine.answers.calls
         for call in [each for each in calls.values() if each.app_id == app.id]:

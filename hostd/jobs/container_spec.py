@@ -79,6 +79,7 @@ def container_spec(
         "HOSTD_JOB_NAME": job.name,
         "HOSTD_ATTEMPT": str(attempt.number),
         **({"HOSTD_ARRAY_INDEX": str(attempt.position)} if job.terms.array else {}),
+        **job.program.due_variables(),
     }
     shutdown_s = max(math.ceil(job.program.grace_s), TORCHRUN_SHUTDOWN_S)
     defaults = {"PYTHONUNBUFFERED": "1", "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": str(shutdown_s)}

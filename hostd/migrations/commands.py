@@ -52,9 +52,15 @@ def _without_stop_orders(field: str, old: dict[str, Any]) -> dict[str, Any]:
     return {field: [each for each in old[field] if each[1] in ("open", "ended", "lost", "closed")]}
 
 
+def _skipped_fire(old: dict[str, Any]) -> dict[str, Any]:
+    """Today's command finds the open run for which this one was skipped."""
+    return {"kind": "RecordDueTimes", "due_at_us": [old["due_at_us"]]}
+
+
 _TRANSLATIONS: Final[dict[str, Callable[[dict[str, Any]], dict[str, Any]]]] = {
     "ChangeWriters": partial(_without_stop_orders, "changes"),
     "RecordAttempts": partial(_without_stop_orders, "volume_writers"),
+    "RecordFire": _skipped_fire,
     "ShareObject": _share_object,
     "ShareJob": _share_job,
     "WriteSecret": _write_secret,

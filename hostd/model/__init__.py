@@ -193,7 +193,7 @@ from hostd.model.sandboxes import (
     Tunnel,
     TunnelKind,
 )
-from hostd.model.schedules import FireInfo, Schedule, ScheduleInfo
+from hostd.model.schedules import Schedule, ScheduleInfo
 from hostd.model.signatures import JSONCall, JSONResult, Schema, Signature
 from hostd.model.stream import (
     Attach,
@@ -315,7 +315,6 @@ __all__ = [
     "FileInfo",
     "FileRead",
     "FileRequest",
-    "FireInfo",
     "From",
     "FunctionDefinition",
     "FunctionDetails",

@@ -199,7 +199,11 @@ class NewJob(Record, frozen=True, kw_only=True):
     inputs: Annotated[list[JobInput], Meta(max_length=100)] = []
     """The job waits until these have succeeded, unless ``dependency`` names their end."""
     schedule: Schedule | None = None
-    """The job is a template that never runs. A copy of it is queued whenever this is due."""
+    """The job is a template that never runs. A copy of it is queued whenever this is due.
+
+    It replaces its owner's scheduled job of the same name."""
+    has_default_name: bool = False
+    """Nobody has chosen its name, so it is refused if it repeats one of its owner's schedules."""
     allow_submit: bool = False
     """Its code may submit jobs while it runs."""
     priority: Priority = 0
@@ -344,6 +348,8 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The job or function whose code has submitted it."""
     template_id: str = ""
     """The job whose schedule has queued it."""
+    due_time: str = ""
+    """The due time of a schedule's run, in the format of ISO 8601 and in the schedule's zone."""
     user_id: str = ""
     """Its owner's, if jobs may be submitted on that user's behalf."""
     git: GitState | None = None
@@ -397,6 +403,12 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
             f"warning: the job's image {self.lost_image} was lost and has been built again, so its"
             " packages may differ"
         )
+
+    def due_variables(self) -> dict[str, str]:
+        """Return the environment variables that tell the run of a schedule its due time."""
+        if not self.due_time:
+            return {}
+        return {"HOSTD_DUE_TIME": self.due_time, "HOSTD_DUE_DATE": self.due_time.partition("T")[0]}
 
     def input_volumes(self) -> dict[str, str]:
         """Return the id of each input's volume, by its path."""

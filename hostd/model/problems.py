@@ -8,11 +8,11 @@ from hostd.model.base import Reply
 
 
 class AppProblem(Reply, frozen=True, kw_only=True):
-    """A function whose containers crash in a loop, or whose schedule's last call has failed."""
+    """A function whose containers crash in a loop, or a schedule that fails or is late."""
 
     id: str
     """Of the function."""
-    kind: Literal["crash_loop", "schedule"]
+    kind: Literal["crash_loop", "schedule", "late"]
     app_id: str
     function: str
     """``app.function``."""
@@ -23,3 +23,8 @@ class AppProblem(Reply, frozen=True, kw_only=True):
     """Of the last failure."""
     see: str
     """The container or call whose log tells more."""
+
+    @property
+    def health(self) -> Literal["late", "failing"]:
+        """The state of a schedule that has this problem."""
+        return "late" if self.kind == "late" else "failing"

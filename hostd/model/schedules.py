@@ -8,6 +8,14 @@ from msgspec import Meta
 
 from hostd.model.base import Record, Reply
 
+RunState = Literal[
+    "waiting", "running", "succeeded", "failed", "cancelled", "skipped", "missed", "unknown"
+]
+"""``unknown`` is the state of a run whose call or job was deleted before its outcome was kept."""
+Cause = Literal["schedule", "hand", "backfill"]
+Health = Literal["ok", "late", "failing"]
+PARALLEL_MAX = 256
+
 
 class Schedule(Record, frozen=True, kw_only=True):
     """When a function of a deployed app runs by itself: by a cron expression or every so often."""
@@ -22,6 +30,15 @@ class Schedule(Record, frozen=True, kw_only=True):
     """Of the period, beside its months."""
     overlap: Literal["skip", "allow", "replace"] = "skip"
     """When the call before still runs: leave this one out, run both, or cancel the old one."""
+    due_parameter: Annotated[str, Meta(max_length=256)] = ""
+    """The function's parameter that gets the due time; empty if it has none."""
+    due_as_date: bool = False
+    """That parameter gets only the date of the due time."""
+
+    @property
+    def timing(self) -> tuple[object, ...]:
+        """The fields that decide when it is due."""
+        return self.cron and self.cron.split(), self.timezone, self.months, self.seconds
 
 
 class ScheduleInfo(Reply, frozen=True, kw_only=True):
@@ -38,8 +55,9 @@ class ScheduleInfo(Reply, frozen=True, kw_only=True):
     next_at_us: int | None
     """None while it is paused."""
     last_call_id: str | None
-    is_failing: bool = False
-    """The last of its calls that ran to an end has failed."""
+    state: Health = "ok"
+    """``failing`` if a run has failed or its function crashes, and ``late`` if a run was skipped,
+    was missed or has not started. A pause does not change it."""
     owner: str = ""
     """The owner of its job or app."""
 
@@ -51,15 +69,51 @@ class StartedRun(Reply, frozen=True, kw_only=True):
     kind: Literal["call", "job"]
 
 
-class FireInfo(Reply, frozen=True, kw_only=True):
-    """One time at which a schedule was due."""
+class ScheduleRun(Reply, frozen=True, kw_only=True):
+    """One due time of a schedule, with the outcome of its last attempt."""
 
     id: str
-    """The call that it began; empty when it began none."""
+    """The call or job of that attempt; empty if it has none."""
     due_at_us: int
+    due: str
+    """The due time in the schedule's time zone, in the format of ISO 8601."""
     at_us: int
-    outcome: Literal["started", "skipped", "by hand"]
-    state: Literal["running", "succeeded", "failed", "cancelled"] | None = None
-    """Of its call; None when it began none, or the call is forgotten."""
-    error: str = ""
-    """Of a call that has failed: the first line."""
+    """When the attempt was asked for."""
+    state: RunState
+    cause: Cause
+    attempts: int
+    reason: str = ""
+    """Why it has not succeeded, in one line."""
+
+
+class ScheduleDay(Reply, frozen=True, kw_only=True):
+    """One day of a schedule's calendar."""
+
+    date: str
+    counts: dict[str, int]
+    """The number of its due times in each state."""
+
+
+class Backfill(Record, frozen=True, kw_only=True):
+    """Run the due times of a range, which includes both its ends.
+
+    An end is a date or a time in the format of ISO 8601. Without an offset, it is in the schedule's
+    time zone.
+    """
+
+    first: Annotated[str, Meta(max_length=64)] = ""
+    """Empty means the creation of the schedule."""
+    last: Annotated[str, Meta(max_length=64)] = ""
+    """Empty means now."""
+    skip_succeeded: bool = False
+    parallel: Annotated[int, Meta(ge=1, le=PARALLEL_MAX)] | None = None
+    """How many runs may be open at once. By default, runs overlap only if the schedule's do."""
+
+
+class QueuedBackfill(Reply, frozen=True, kw_only=True):
+    """The due times that a backfill runs, the oldest first."""
+
+    due_at_us: list[int]
+    at_us: list[int]
+    """For each of them, when its run was asked for. One that was open already is not repeated."""
+    parallel: int

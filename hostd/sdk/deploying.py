@@ -15,11 +15,13 @@ from hostd.sdk.options import check_name, check_owned_name, flag
 from hostd.sdk.output import default_observer
 from hostd.sdk.session import Session
 from hostd.sdk.shared import shared_client
-from hostd.sdk.signatures import signatures_of
+from hostd.sdk.signatures import due_parameter_fields, signatures_of
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from typing import Any
 
+    from hostd.sdk.function import Function
     from hostd.sdk.output import Observer
     from hostd.sdk.waiting import Steps
 
@@ -62,8 +64,7 @@ def deploy(
             "name": wanted,
             "environment": environment,
             "functions": [
-                {**spec, "signatures": signatures_of(app.registered_functions[str(spec["name"])])}
-                for spec in specs
+                _described(spec, app.registered_functions[str(spec["name"])]) for spec in specs
             ],
             "tag": tag,
             "tags": app.tags,
@@ -135,3 +136,11 @@ def commit_info() -> str:
         return ""
     is_changed = any(not line.startswith("#") for line in found.stdout.splitlines())
     return f"{facts.get('branch.head', '')} {commit}{' with changes' if is_changed else ''}".strip()
+
+
+def _described(spec: Mapping[str, Any], function: Function[Any, Any, Any]) -> dict[str, Any]:
+    """Add to a function's record what its signature says."""
+    described = {**spec, "signatures": signatures_of(function)}
+    if spec.get("schedule"):
+        described["schedule"] = {**spec["schedule"], **due_parameter_fields(function)}
+    return described

@@ -49,7 +49,7 @@ class Cron(Schedule):
 
 @checked_class
 class Period(Schedule):
-    """Every so often, counted from the deployment: ``Period(hours=4)``; see ``Cron`` for more."""
+    """Every so often, from its first deployment on: ``Period(hours=4)``; see ``Cron``."""
 
     def __init__(
         self,

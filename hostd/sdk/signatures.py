@@ -11,6 +11,7 @@ import inspect
 import textwrap
 from typing import TYPE_CHECKING, Any
 
+from hostd.errors import InvalidError
 from hostd.runner.user_annotations import signature_of
 from hostd.sdk.hints import hints_of, schema_of
 from hostd.sdk.service import methods_of
@@ -42,6 +43,40 @@ def signatures_of(function: Function[Any, Any, Any]) -> dict[str, object]:
         except (TypeError, ValueError, NameError):
             continue  # Python cannot tell: its calls are not checked before they run.
     return found
+
+
+def due_parameter_fields(function: Function[Any, Any, Any]) -> dict[str, object]:
+    """Return the fields of a schedule that say which parameter of its function gets the due time.
+
+    That is a parameter with the name ``due``, or else the only one without a default. Its hint must
+    be ``datetime`` or ``date``, if it has one.
+
+    Raises:
+        InvalidError: the function needs an argument that a schedule cannot give.
+    """
+    raw = function.get_raw_f()
+    described: Any = signatures_of(function).get("", {"parameters": []})
+    parameters = [each for each in described["parameters"] if not each["kind"].startswith("var_")]
+    required = [each for each in parameters if each["default"] is None]
+    # A decorator may supply the arguments itself, as it does for a connection to a database.
+    is_decorated = hasattr(raw, "__wrapped__")
+    fields: dict[str, object] = {}
+    for each in [e for e in parameters if e["name"] == "due"] or required[:1]:
+        # A hint whose import only a type checker sees has its text, and no schema.
+        kinds = {e.get("format") for e in each["schema"].get("anyOf", [each["schema"]])}
+        kinds.add(each["hint"].removesuffix(" | None").rpartition(".")[2])
+        is_time = not kinds.isdisjoint(("date-time", "datetime"))
+        has_hint = bool(each["hint"] or each["schema"])
+        is_implied = not has_hint and (each["name"] == "due" or not is_decorated)
+        if each["kind"] != "positional_only" and (is_time or "date" in kinds or is_implied):
+            fields = {"due_parameter": each["name"], "due_as_date": has_hint and not is_time}
+    missing = [each["name"] for each in required if each["name"] != fields.get("due_parameter")]
+    if missing and not is_decorated:
+        raise InvalidError(
+            f"{raw.__name__} has a schedule, which cannot give it the argument {missing[0]}",
+            hint="give that parameter a default; one such as due: datetime gets the due time",
+        )
+    return fields
 
 
 def _signature(raw: Any, hints: dict[str, Any]) -> dict[str, object]:

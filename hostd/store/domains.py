@@ -80,7 +80,7 @@ from hostd.store.files import (
     workspaces,
 )
 from hostd.store.lab import accounting, former_names, model_usage, settings, shares, usage
-from hostd.store.pipelines import pipeline_jobs
+from hostd.store.pipelines import pipeline_jobs, reported_problems, schedule_runs
 from hostd.store.rollback import records as rollback_records
 from hostd.store.work import (
     attempt_orders,
@@ -153,6 +153,8 @@ DOMAINS: tuple[Domain, ...] = (
     job_volumes.DOMAIN,
     job_import_times.DOMAIN,
     job_replays.DOMAIN,
+    schedule_runs.DOMAIN,
+    reported_problems.DOMAIN,
     pipeline_jobs.DOMAIN,
     conflicts.DOMAIN,
     fences.DOMAIN,

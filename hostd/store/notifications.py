@@ -54,7 +54,7 @@ LOST_KEPT = 20
 class Event(msgspec.Struct, frozen=True):
     """What has happened to a job; or to something else: ``job_id`` is its id, or its app's."""
 
-    event: JobEvent | Literal["idle", "unsaved", "trimmed", "late", "stuck"]
+    event: JobEvent | Literal["idle", "unsaved", "trimmed", "late", "stuck", "recovered"]
     job_id: str
     name: str
     owner: str

@@ -1,11 +1,10 @@
-"""Schedules of deployed functions: their state, and the last times at which they were due."""
+"""The schedules of deployed functions and of jobs. ``schedule_runs.py`` has their due times."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
 
 import msgspec
 
@@ -17,52 +16,69 @@ from hostd.store.reading import Reader
 
 TABLES = """
 CREATE TABLE schedules (
-    function_id    TEXT PRIMARY KEY,     -- functions.id
+    function_id    TEXT PRIMARY KEY,     -- functions.id, or the id of a job's template
     app_id         TEXT NOT NULL,        -- apps.id
     environment    TEXT NOT NULL,        -- of the app
     function       TEXT NOT NULL,        -- app.function, for people
     schedule       TEXT NOT NULL,        -- JSON of model.Schedule
-    anchor_us      INTEGER NOT NULL,     -- periods are counted from here
-    considered_us  INTEGER NOT NULL,     -- what was due until then is done with
+    anchor_us      INTEGER NOT NULL,     -- since when it has these times; periods count from here
+    considered_us  INTEGER NOT NULL,     -- the due times until then are recorded
     is_paused      INTEGER NOT NULL,     -- 0, 1
-    last_call_id   TEXT                  -- the call it began last; NULL: none yet
+    last_call_id   TEXT,                 -- the call it began last; NULL: none yet
+    created_us     INTEGER NOT NULL DEFAULT 0,  -- each due time since then has a row
+    succeeded_us   INTEGER NOT NULL DEFAULT 0,  -- at_us of its last success outside a backfill
+    unreported_us  INTEGER                      -- due time of a setback since the last alert
 ) STRICT;
 
-CREATE TABLE schedule_fires (
-    function_id    TEXT NOT NULL,        -- schedules.function_id
-    due_at_us      INTEGER NOT NULL,     -- when it was due
-    at_us          INTEGER NOT NULL,     -- when that was noticed: later after a standstill
-    call_id        TEXT,                 -- the call it began; NULL: it was skipped
-    outcome        TEXT NOT NULL,        -- started, skipped, by hand
-    PRIMARY KEY (function_id, due_at_us)
-) STRICT;
+CREATE TABLE replaced_templates (
+    id           TEXT PRIMARY KEY,       -- a scheduled job that was submitted again
+    schedule_id  TEXT NOT NULL           -- the job that has its schedule now
+) STRICT, WITHOUT ROWID;
+CREATE INDEX replaced_templates_by_schedule ON replaced_templates (schedule_id);
 """
-
-FIRES_KEPT = 200
-"""Of each schedule."""
-
-Outcome = Literal["started", "skipped", "by hand"]
 
 # --- commands -------------------------------------------------------------------------------------
 
 
 class PauseSchedule(Change, frozen=True, kw_only=True):
-    """Stop or resume a schedule. What is due while it is paused is left out."""
+    """Pause or resume a schedule. The proposer has recorded its due times until ``at_us``."""
 
     function_id: FunctionId
     is_paused: bool
 
 
-class RecordFire(Change, frozen=True, kw_only=True):
-    """A schedule was due, and this came of it. Nothing when it is gone."""
-
-    function_id: FunctionId
-    due_at_us: int
-    call_id: CallId | None
-    outcome: Outcome
-
-
 # --- what they do ---------------------------------------------------------------------------------
+
+
+def put_schedule(
+    db: sqlite3.Connection,
+    schedule_id: str,
+    schedule: Schedule,
+    *,
+    app_id: str,
+    environment: str,
+    name: str,
+    at_us: int,
+) -> None:
+    """Add a schedule, or change it. Its due times move only if its expression or period is new."""
+    text = msgspec.json.encode(schedule).decode()
+    old = db.execute("SELECT schedule FROM schedules WHERE function_id = ?", (schedule_id,))
+    if (found := old.fetchone()) is None:
+        db.execute(
+            "INSERT INTO schedules VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?6, 0, NULL, ?6, 0, NULL)",
+            (schedule_id, app_id, environment, name, text, at_us),
+        )
+        return
+    db.execute(
+        "UPDATE schedules SET app_id = ?, schedule = ? WHERE function_id = ?",
+        (app_id, text, schedule_id),
+    )
+    if msgspec.json.decode(found[0], type=Schedule).timing != schedule.timing:
+        db.execute(
+            "UPDATE schedules SET anchor_us = ?1, considered_us = max(considered_us, ?1)"
+            " WHERE function_id = ?2",
+            (at_us, schedule_id),
+        )
 
 
 def replace_schedules(
@@ -75,44 +91,44 @@ def replace_schedules(
     environment: str,
     at_us: int,
 ) -> None:
-    """Let an app have the schedules of its new version.
-
-    Periods begin anew. A cron expression that stays is not disturbed, nor is a pause.
-    """
-    found = db.execute(
-        "SELECT function_id, schedule, considered_us, is_paused, last_call_id FROM schedules"
-        " WHERE app_id = ?",
-        (app_id,),
+    """Let an app have the schedules of its new version. A pause stays."""
+    scheduled = {ids[spec.name]: spec for spec in specs if spec.schedule is not None}
+    db.execute(
+        "DELETE FROM schedules WHERE app_id = ?"
+        " AND function_id NOT IN (SELECT value FROM json_each(?))",
+        (app_id, msgspec.json.encode(list(scheduled)).decode()),
     )
-    old = {row[0]: row[1:] for row in found}
-    db.execute("DELETE FROM schedules WHERE app_id = ?", (app_id,))
-    for spec in specs:
-        if spec.schedule is None:
-            continue
-        text = msgspec.json.encode(spec.schedule).decode()
-        was, considered_us, is_paused, last = old.get(ids[spec.name], ("", 0, 0, None))
-        stays = was == text and spec.schedule.cron is not None
-        db.execute(
-            "INSERT INTO schedules VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
-            (
-                ids[spec.name],
-                app_id,
-                environment,
-                f"{app}.{spec.name}",
-                text,
-                at_us,
-                considered_us if stays else at_us,
-                is_paused,
-                last,
-            ),
+    for function_id, spec in scheduled.items():
+        assert spec.schedule is not None
+        put_schedule(
+            db,
+            function_id,
+            spec.schedule,
+            app_id=app_id,
+            environment=environment,
+            name=f"{app}.{spec.name}",
+            at_us=at_us,
         )
+
+
+def hand_over_schedule(db: sqlite3.Connection, old_id: str, new_id: str) -> None:
+    """Move a job's schedule, with its history and its waiting runs, to a new template."""
+    for sql in (
+        "UPDATE schedules SET function_id = ?2 WHERE function_id = ?1",
+        "UPDATE schedule_runs SET schedule_id = ?2 WHERE schedule_id = ?1",
+        "UPDATE schedule_queue SET schedule_id = ?2 WHERE schedule_id = ?1",
+        "UPDATE reported_problems SET id = ?2 WHERE id = ?1",
+        "UPDATE replaced_templates SET schedule_id = ?2 WHERE schedule_id = ?1",
+        "INSERT INTO replaced_templates VALUES (?1, ?2)",
+    ):
+        db.execute(sql, (old_id, new_id))
 
 
 def drop_schedules(db: sqlite3.Connection, app_id: str) -> None:
     """The app has stopped."""
     db.execute(
-        "DELETE FROM schedule_fires WHERE function_id IN"
-        " (SELECT function_id FROM schedules WHERE app_id = ?)",
+        "DELETE FROM schedule_runs"
+        " WHERE schedule_id IN (SELECT id FROM functions WHERE app_id = ?)",
         (app_id,),
     )
     db.execute("DELETE FROM schedules WHERE app_id = ?", (app_id,))
@@ -133,35 +149,7 @@ def _pause(db: sqlite3.Connection, _index: int, command: PauseSchedule) -> objec
     return None
 
 
-def _record_fire(db: sqlite3.Connection, _index: int, command: RecordFire) -> object:
-    # By hand, nothing that is due is done with.
-    considered_us = 0 if command.outcome == "by hand" else command.at_us
-    changed = db.execute(
-        "UPDATE schedules SET considered_us = max(considered_us, ?),"
-        " last_call_id = coalesce(?, last_call_id) WHERE function_id = ?",
-        (considered_us, command.call_id, command.function_id),
-    )
-    if changed.rowcount == 0:
-        return None
-    db.execute(
-        "INSERT OR REPLACE INTO schedule_fires VALUES (?, ?, ?, ?, ?)",
-        (
-            command.function_id,
-            command.due_at_us,
-            command.at_us,
-            command.call_id,
-            command.outcome,
-        ),
-    )
-    db.execute(
-        "DELETE FROM schedule_fires WHERE function_id = ?1 AND due_at_us <= (SELECT due_at_us"
-        " FROM schedule_fires WHERE function_id = ?1 ORDER BY due_at_us DESC LIMIT 1 OFFSET ?2)",
-        (command.function_id, FIRES_KEPT),
-    )
-    return None
-
-
-DOMAIN = Domain(tables=TABLES, commands={PauseSchedule: _pause, RecordFire: _record_fire})
+DOMAIN = Domain(tables=TABLES, commands={PauseSchedule: _pause})
 
 # --- queries --------------------------------------------------------------------------------------
 
@@ -179,37 +167,16 @@ class ScheduleRow:
     considered_us: int
     is_paused: bool
     last_call_id: CallId | None
-    owner: str = ""
+    created_us: int
+    succeeded_us: int
+    unreported_us: int | None
+    owner: str
     """The owner of its job or app."""
 
     @property
     def is_of_job(self) -> bool:
         """Whether its id is that of a job, of which it queues copies."""
         return self.function_id.startswith("fc-")
-
-
-@dataclass(frozen=True, slots=True)
-class FireRow:
-    """One time at which a schedule was due."""
-
-    due_at_us: int
-    at_us: int
-    call_id: str | None
-    outcome: Outcome
-
-
-_LAST_FAILED = """
-SELECT s.function_id FROM schedules s WHERE (
-    SELECT c.failed OR c.problem IS NOT NULL FROM schedule_fires f JOIN calls c ON c.id = f.call_id
-    WHERE f.function_id = s.function_id AND c.ended_at_us
-        AND coalesce(json_extract(c.problem, '$.code'), '') != 'cancelled'
-    ORDER BY f.due_at_us DESC LIMIT 1
-) OR (
-    SELECT j.state = 'failed' FROM schedule_fires f JOIN jobs j ON j.id = f.call_id
-    WHERE f.function_id = s.function_id AND j.state IN ('succeeded', 'failed')
-    ORDER BY f.due_at_us DESC LIMIT 1
-)
-"""
 
 
 class Schedules:
@@ -220,6 +187,34 @@ class Schedules:
 
     async def all(self) -> list[ScheduleRow]:
         """All schedules, by environment and name."""
+        return await self._select("ORDER BY environment, function")
+
+    async def get(self, schedule_id: str) -> ScheduleRow | None:
+        """Return the schedule of a function or of a job, if it has one."""
+        return next(iter(await self._select("WHERE function_id = ?", schedule_id)), None)
+
+    async def with_waiting_runs(self) -> list[ScheduleRow]:
+        """Return the schedules that have runs to start, the oldest schedule first."""
+        return await self._select(
+            "WHERE EXISTS (SELECT 1 FROM schedule_queue WHERE schedule_id = s.function_id)"
+            " ORDER BY created_us"
+        )
+
+    async def successor(self, job_id: str) -> str:
+        """Return the scheduled job that has replaced this one, or else the same id."""
+        sql = "SELECT schedule_id FROM replaced_templates WHERE id = ?"
+        return next((str(row[0]) for row in await self._reader.rows(sql, (job_id,))), job_id)
+
+    async def open_predecessors(self, job_id: str) -> list[str]:
+        """Return the scheduled jobs that this one has replaced, and that have not ended yet."""
+        rows = await self._reader.rows(
+            "SELECT id FROM replaced_templates JOIN jobs USING (id)"
+            " WHERE schedule_id = ? AND ended_at_us = 0",
+            (job_id,),
+        )
+        return [row[0] for row in rows]
+
+    async def _select(self, clauses: str, *values: str) -> list[ScheduleRow]:
         return [
             ScheduleRow(
                 function_id=row[0],
@@ -231,27 +226,15 @@ class Schedules:
                 considered_us=row[6],
                 is_paused=bool(row[7]),
                 last_call_id=row[8],
-                owner=row[9],
+                created_us=row[9],
+                succeeded_us=row[10],
+                unreported_us=row[11],
+                owner=row[12],
             )
             for row in await self._reader.rows(
-                "SELECT *, coalesce((SELECT owner FROM jobs WHERE id = s.function_id),"
+                "SELECT *, coalesce((SELECT owner FROM jobs WHERE id = s.function_id),"  # noqa: S608
                 " (SELECT owner FROM owners WHERE subject = s.app_id), '')"
-                " FROM schedules s ORDER BY environment, function"
-            )
-        ]
-
-    async def failing(self) -> list[ScheduleRow]:
-        """Those whose last call that ran to an end has failed."""
-        ids = {row[0] for row in await self._reader.rows(_LAST_FAILED)}
-        return [row for row in await self.all() if row.function_id in ids] if ids else []
-
-    async def fires(self, function_id: str) -> list[FireRow]:
-        """The last times at which a schedule was due, newest first."""
-        return [
-            FireRow(*row)
-            for row in await self._reader.rows(
-                "SELECT due_at_us, at_us, call_id, outcome FROM schedule_fires"
-                " WHERE function_id = ? ORDER BY due_at_us DESC",
-                (function_id,),
+                f" FROM schedules s {clauses}",
+                values,
             )
         ]

@@ -101,6 +101,8 @@ from hostd.store.mentions import Mentions
 from hostd.store.notifications import Notifications
 from hostd.store.objects import Objects
 from hostd.store.once import Answers, Once
+from hostd.store.pipelines.reported_problems import ReportedProblems
+from hostd.store.pipelines.schedule_runs import ScheduleRuns
 from hostd.store.proxy_tokens import ProxyTokens
 from hostd.store.queues import Queues
 from hostd.store.raft import Membership, RefusedError
@@ -192,6 +194,8 @@ class Store:
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)
         self.schedules = Schedules(reader)
+        self.schedule_runs = ScheduleRuns(reader)
+        self.reported_problems = ReportedProblems(reader)
         self.objects = Objects(reader)
         self.dicts = Dicts(reader)
         self.queues = Queues(reader)

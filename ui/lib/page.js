@@ -85,6 +85,7 @@ const SHAPES = /** @type {Record<string, [string, string]>} */ ({
   queued: ["wait", "◔"], pulling: ["wait", "◔"], creating: ["wait", "◔"], starting: ["wait", "◔"], warming: ["wait", "◔"], building: ["wait", "◔"],
   joining: ["wait", "◔"], stopping: ["wait", "◔"], draining: ["wait", "◔"], leaving: ["wait", "◔"], cordoned: ["wait", "◑"], paused: ["wait", "◑"], held: ["wait", "◑"], stalled: ["wait", "!"], unwell: ["wait", "!"], preempted: ["wait", "◑"], interrupted: ["wait", "◑"],
   failed: ["bad", "✕"], failing: ["bad", "✕"], error: ["bad", "✕"], unreachable: ["bad", "✕"], "timed-out": ["bad", "✕"], lost: ["bad", "✕"], "out-of-memory": ["bad", "✕"],
+  waiting: ["wait", "◔"], late: ["bad", "!"], skipped: ["wait", "○"], missed: ["bad", "○"],
   wanted: ["wait", "◔"], launched: ["wait", "◔"], booting: ["wait", "◔"], terminating: ["wait", "◔"], removing: ["wait", "◔"], "budget used up": ["bad", "✕"],
 });
 

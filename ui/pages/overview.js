@@ -65,7 +65,7 @@ function Attention() {
   const problems = useProblems();
   const isTold = (/** @type {any} */ call) => problems.some((each) => each.id === call.function_id);
   const found = [
-    ...problems.map((each) => ["bad", `/apps/${each.app_id}`, each.function, each.text]),
+    ...problems.map((each) => ["bad", each.id.startsWith("fc-") ? `/schedules/${each.id}` : `/apps/${each.app_id}`, each.function, each.text]),
     ...hosts.filter((/** @type {any} */ host) => !host.is_connected).map((/** @type {any} */ host) => ["bad", `/hosts/${host.id}`, host.name, "cannot be reached"]),
     ...hosts.filter((/** @type {any} */ { usage }) => usage && usage.disk_free_bytes < (1 - DISK_FULL) * usage.disk_bytes).map((/** @type {any} */ host) => ["wait", `/hosts/${host.id}?tab=store`, host.name, `has ${bytes(host.usage.disk_free_bytes)} of disk left`]),
     // One host alone cannot be safe: that is a first step, no news. A member can do nothing about a warning.

@@ -1,7 +1,7 @@
 import { html } from "../vendor/preact.js";
 import { allows, lacks, PRIVATE, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
-import { duration, moment } from "../lib/fmt.js";
+import { duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State, Until } from "../lib/page.js";
 import { refusal, who } from "../lib/session.js";
@@ -22,47 +22,56 @@ export function words(cron) {
 }
 
 /** In words. @param {any} schedule */
-const when = ({ cron, timezone, months, seconds }) => (cron ? `${words(cron)} (${timezone})` : `every ${[months && `${months} months`, seconds && duration(seconds * 1e6)].filter(Boolean).join(" and ")}`);
+export const when = ({ cron, timezone, months, seconds }) => (cron ? `${words(cron)} (${timezone})` : `every ${[months && `${months} months`, seconds && duration(seconds * 1e6)].filter(Boolean).join(" and ")}`);
 
 /** Only a colleague's schedule costs a request. @param {any} each @returns {Partial<api.SharingInfo>} */
-function useScheduleAccess(each) {
+export function useScheduleAccess(each) {
   const isOwn = !each.owner || each.owner === who.value?.name || !refusal("operator");
   const asked = useAccess(isOwn ? null : each.id.startsWith("fc-") ? each.id : each.app_id);
   return isOwn ? { access: "own" } : asked;
 }
 
-/** @param {{each: any}} props */
-function Actions({ each }) {
+/** @param {api.ScheduleInfo} each */
+export const ownerPage = (each) => (each.id.startsWith("fc-") ? `/jobs/${each.id}` : `/apps/${each.app_id}`);
+
+/** @param {api.ScheduleInfo} schedule @param {api.ScheduleRun} run */
+export const runPage = (schedule, run) => `/${schedule.id.startsWith("fc-") ? "jobs" : "calls"}/${run.id}`;
+
+/** @param {{each: any, isWhole?: boolean}} props isWhole: also the actions for which a list has no room */
+export function Actions({ each, isWhole }) {
   const disabled = lacks(useScheduleAccess(each), "change");
   return html`<${Action} text="Run now" path=${`/schedules/${each.id}/run`} disabled=${disabled} done=${`${each.function} runs`} />
-    ${each.is_paused ? html`<${Action} text="Resume" path=${`/schedules/${each.id}/resume`} disabled=${disabled} done="It goes on" />` : html`<${Action} text="Pause" path=${`/schedules/${each.id}/pause`} disabled=${disabled} done="It is paused" />`}`;
+    ${each.is_paused ? html`<${Action} text="Resume" path=${`/schedules/${each.id}/resume`} disabled=${disabled} done="It goes on" />` : html`<${Action} text="Pause" path=${`/schedules/${each.id}/pause`} disabled=${disabled} done="It is paused" />`}
+    ${isWhole ? html`<${Action} text="Cancel runs" danger what=${`Cancel the waiting and running runs of ${each.function}?`} consequence="The schedule itself goes on." path=${`/schedules/${each.id}/cancel`} command=${`hostctl schedule cancel ${each.function}`} disabled=${disabled} done="Its runs are cancelled" />` : null}`;
 }
 
 /** @param {any} each */
-const stateOf = (each) => (each.is_paused ? "paused" : each.is_failing ? "failing" : "on");
+export const stateOf = (each) => (each.is_paused && each.state === "ok" ? "paused" : each.state);
 
 const COLUMNS = [
-  { name: "Name", by: (/** @type {any} */ each) => each.function, of: (/** @type {any} */ each) => html`<a href=${each.id.startsWith("fc-") ? `/jobs/${each.id}` : `/apps/${each.app_id}`}>${each.function}</a>` },
+  { name: "Name", by: (/** @type {any} */ each) => each.function, of: (/** @type {any} */ each) => html`<a href=${`/schedules/${each.id}`}>${each.function}</a>` },
   OWNER,
   { name: "When", grow: true, by: (/** @type {any} */ each) => when(each.schedule), of: (/** @type {any} */ each) => html`<span title=${each.schedule.cron}>${when(each.schedule)}</span>` },
   { name: "State", by: stateOf, of: (/** @type {any} */ each) => html`<${State} state=${stateOf(each)} />` },
   { name: "Next", right: true, by: (/** @type {any} */ each) => each.next_at_us ?? Infinity, of: (/** @type {any} */ each) => html`<${Until} at=${each.next_at_us} />` },
-  { name: "Lately", wide: true, of: (/** @type {any} */ each) => html`<${Fires} schedule=${each} />` },
+  { name: "Lately", wide: true, of: (/** @type {any} */ each) => html`<${Lately} schedule=${each} />` },
   { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Actions} each=${each} />` },
 ];
 
-const MARKS = /** @type {Record<string, string>} */ ({ started: "●", skipped: "○", "by hand": "◆" });
-const FIRES = 10;
+const MARKS = /** @type {Record<string, string>} */ ({ succeeded: "✓", running: "●", waiting: "◔", failed: "✕", skipped: "○", missed: "○" });
+const LATELY = 10;
 
-/** The last times at which it was due, the latest last. @param {{schedule: any}} props */
-function Fires({ schedule }) {
-  const [id, sharing] = [schedule.id, useScheduleAccess(schedule)];
-  const items = (useResource(allows(sharing, "see") ? `/schedules/${id}/fires` : null, "state").data?.items ?? []).slice(0, FIRES).reverse();
+/** The last times at which it was due, the latest last. @param {{schedule: api.ScheduleInfo}} props */
+function Lately({ schedule }) {
+  const sharing = useScheduleAccess(schedule);
+  /** @type {api.ScheduleRun[]} */
+  const runs = useResource(allows(sharing, "see") ? `/schedules/${schedule.id}/runs?limit=${LATELY}` : null, "state").data?.items ?? [];
   if (sharing.access === "none") return html`<span class="muted">${PRIVATE}</span>`;
-  return items.length ? html`<span class="fires">${items.map((/** @type {any} */ each) => {
-    const text = `${moment(each.due_at_us).slice(0, 16)}: ${[each.outcome, each.state, each.error].filter(Boolean).join(", ")}`;
-    const hasFailed = each.state === "failed";
-    return each.id ? html`<a class=${hasFailed ? "state bad" : null} href=${`/${id.startsWith("fc-") ? "jobs" : "calls"}/${each.id}`} title=${text} aria-label=${text}>${hasFailed ? "✕" : MARKS[each.outcome]}</a>` : html`<span title=${text}>${MARKS[each.outcome]}</span>`;
+  return runs.length ? html`<span class="fires">${[...runs].reverse().map((run) => {
+    const text = `${run.due.slice(0, 16).replace("T", " ")}: ${[run.state, run.reason].filter(Boolean).join(", ")}`;
+    const target = run.id ? runPage(schedule, run) : `/schedules/${schedule.id}?month=${run.due.slice(0, 7)}&day=${run.due.slice(0, 10)}`;
+    const isBad = ["failed", "skipped", "missed"].includes(run.state);
+    return html`<a class=${isBad ? "state bad" : null} href=${target} title=${text} aria-label=${text}>${MARKS[run.state] ?? "■"}</a>`;
   })}</span>` : "–";
 }
 
@@ -72,7 +81,7 @@ def report(): ...
 # hostctl deploy report.py`;
 
 export default function Schedules() {
-  const schedules = useResource("/schedules", "state");
+  const schedules = useResource("/schedules", "state", "metrics");
   const empty = html`<${Empty} title="Nothing is scheduled" command=${EXAMPLE}>Functions of deployed apps can run by themselves, and so can jobs with hostctl submit --schedule.<//>`;
   return html`<${Page} title="Schedules" command="hostctl schedule list"><${List} resource=${schedules} columns=${COLUMNS} name="schedules" empty=${empty} /><//>`;
 }

@@ -46,6 +46,7 @@ from hostd.control.jobs.job_workspaces import JobWorkspaces
 from hostd.control.jobs.jobs import Jobs
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
+from hostd.control.pipelines.scheduled_jobs import ScheduledJobs
 from hostd.control.storage.accounts.accounts import StorageAccounts
 from hostd.control.storage.attempt_release import AttemptRelease
 from hostd.control.work.slurm_jobs import SlurmJobs
@@ -94,6 +95,7 @@ async def submit_job(
     jobs: Jobs,
     slurm_jobs: SlurmJobs,
     schedules: Schedules,
+    scheduled_jobs: ScheduledJobs,
     accounts: StorageAccounts,
     request: web.Request,
     wanted: NewJob,
@@ -114,7 +116,11 @@ async def submit_job(
         job = await slurm_jobs.submit(wanted, author_of(request), None, is_dry=is_dry)
     if wanted.schedule is not None:
         schedules.look()
-    if is_dry and caller_of(request) is None:  # Code in containers has its own rules for builds.
+        if not is_dry:
+            await scheduled_jobs.end_replaced(job.id, author_of(request))
+    # Code in containers has its own rules for builds. The image of a scheduled job is built first,
+    # so that a build that fails neither goes unseen nor replaces a schedule that works.
+    elif is_dry and caller_of(request) is None:
         job = replace(job, takes_recipe=True)
     return reply(job, status=200 if is_dry else 201)
 

@@ -7,6 +7,7 @@ from aiohttp import web
 from hostd.api.route import route
 from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
+from hostd.control.apps.problems import AppProblems
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.hosts import Hosts
 from hostd.control.storage.copy_reports import CopyReports
@@ -33,7 +34,7 @@ async def show_history(metrics: Metrics, request: web.Request) -> MetricsHistory
 
 
 @route("GET /metrics", public=True, prefix="", media="text/plain")
-async def scrape(
+async def scrape(  # noqa: PLR0913 - one for each source of figures
     store: Store,
     clock: Clock,
     cas: CAS,
@@ -42,11 +43,20 @@ async def scrape(
     hosts: Hosts,
     gpu_views: GPUViews,
     copy_reports: CopyReports,
+    app_problems: AppProblems,
 ) -> web.Response:
     """The cluster's figures, for Prometheus."""
     from hostd.control.usage import prometheus  # noqa: PLC0415 - most clusters are never scraped
 
     body = await prometheus.exposition(
-        store, clock, cas, allocator, dispatcher, hosts, gpu_views, await copy_reports.last_report()
+        store,
+        clock,
+        cas,
+        allocator,
+        dispatcher,
+        hosts,
+        gpu_views,
+        await copy_reports.last_report(),
+        await app_problems.health(),
     )
     return web.Response(body=body, headers={"Content-Type": prometheus.MEDIA_TYPE})

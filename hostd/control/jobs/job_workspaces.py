@@ -164,6 +164,7 @@ class JobWorkspaces:
             "HOSTD_JOB_NAME": row.name,
             "HOSTD_ATTEMPT": str(attempts + 1),
             **({"HOSTD_ARRAY_INDEX": str(position)} if row.terms.array else {}),
+            **row.program.due_variables(),
         }
         stem = re.sub(r"[^a-z0-9]+", "-", row.name.lower()).strip("-")[:22].rstrip("-") or "job"
         needs_its_hosts = any(isinstance(each, HostMount) for each in row.program.mounts)

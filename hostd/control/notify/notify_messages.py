@@ -25,6 +25,7 @@ VERBS = {
     "trimmed": "has lost the files of earlier attempts",
     "late": "needs more time",
     "stuck": "may hang",
+    "recovered": "has recovered",
 }
 
 

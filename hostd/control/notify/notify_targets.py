@@ -13,9 +13,10 @@ from hostd.config import Config
 from hostd.control.notify.webhook import is_allowed
 from hostd.errors import InvalidError
 
+_TROUBLES = frozenset(("failed", "recovered", "unsaved", "trimmed", "late", "stuck"))
 EVENTS: Mapping[str, frozenset[str]] = {
-    "end": frozenset(("succeeded", "failed", "cancelled", "unsaved", "trimmed", "late", "stuck")),
-    "failure": frozenset(("failed", "idle", "unsaved", "trimmed", "late", "stuck")),
+    "end": _TROUBLES | {"succeeded", "cancelled"},
+    "failure": _TROUBLES | {"idle"},
     "preemption": frozenset(("preempted", "idle")),
 }
 NONE = "none"

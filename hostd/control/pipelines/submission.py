@@ -21,7 +21,11 @@ from hostd.shared.units import spell_moment
 from hostd.store import Store
 from hostd.store.access import rule
 from hostd.store.pipelines.pipeline_jobs import AddPipelineJob
+from hostd.store.work.job_records import JobRow
 from hostd.store.work.jobs import AddJob
+
+RUNS_SEARCHED = 1_000
+"""An input looks this many due times back for a run of a scheduled job."""
 
 
 class AdmittedJob(NewJob, frozen=True, kw_only=True):
@@ -54,7 +58,43 @@ async def with_pipeline(store: Store, job: AddJob, wanted: NewJob) -> AddJob:
     inputs = await _named_inputs(store, new, wanted.inputs, reads_all=wanted.reads_all)
     if wanted.schedule is None:
         return await with_inputs(store, new, inputs, reads_all=wanted.reads_all)
-    return _as_template(new, wanted.schedule, inputs)
+    template = _as_template(new, wanted.schedule, inputs)
+    return replace(template, namesakes=await _replaced_templates(store, template, wanted))
+
+
+async def _replaced_templates(store: Store, job: AddJob, wanted: NewJob) -> tuple[str, ...]:
+    """Return the scheduled job that a new one replaces, because it has its owner and its name."""
+    own = [
+        row
+        for row in await store.schedules.all()
+        if row.is_of_job and (row.owner, row.environment) == (job.owner, job.environment)
+    ]
+    if wanted.has_default_name:
+        for other in await store.jobs.by_ids({row.function_id for row in own}):
+            if _is_same_schedule(other, job):
+                raise ConflictError(
+                    f"your scheduled job {other.name} already runs this command at these times",
+                    hint=f"--name {other.name} replaces it, and another --name adds a second one",
+                    option="name",
+                )
+    ids = tuple(row.function_id for row in own if row.function == job.name)
+    if len(ids) > 1:
+        raise ConflictError(
+            f"you have several scheduled jobs with the name {job.name}: {', '.join(ids)}",
+            hint="cancel those that you no longer need, or give this one another --name",
+            option="name",
+        )
+    return ids
+
+
+def _is_same_schedule(old: JobRow, new: AddJob) -> bool:
+    # The stored command may begin with its image's ENTRYPOINT.
+    command = old.program.command[-len(new.program.command) :]
+    return (command, old.program.env, old.terms.schedule) == (
+        new.program.command,
+        new.program.env,
+        new.terms.schedule,
+    )
 
 
 async def _named_inputs(
@@ -114,9 +154,19 @@ async def _readable(store: Store, job: AddJob, ref: str, *, reads_all: bool) -> 
 
 
 async def with_inputs(
-    store: Store, job: AddPipelineJob, named: Sequence[JobInput], *, reads_all: bool
+    store: Store,
+    job: AddPipelineJob,
+    named: Sequence[JobInput],
+    *,
+    reads_all: bool,
+    is_exact: bool = False,
 ) -> AddPipelineJob:
-    """Return a job that waits for its inputs, and mounts a new volume for each."""
+    """Return a job that waits for its inputs, and mounts a new volume for each.
+
+    Args:
+        is_exact: the job belongs to a backfill. If an input is a scheduled job, no earlier run
+            stands in for the one that was due last at the job's own due time.
+    """
     if not named:
         return job
     conditions, is_any = parse_dependency(job.dependency)
@@ -125,9 +175,11 @@ async def with_inputs(
         raise InvalidError(text, option="dependency")
     inputs = []
     for each in named:
-        source = await _latest_run(
-            store, await _readable(store, job, each.job, reads_all=reads_all)
-        )
+        ref = await store.schedules.successor(each.job) if job.fire else each.job
+        source = await _readable(store, job, ref, reads_all=reads_all)
+        if source.row.terms.schedule is not None:
+            until_us = job.fire.due_at_us if job.fire else job.at_us
+            source = await _run_at(store, source, until_us, is_exact=is_exact)
         inputs.append(replace(each, job=source.id, name=source.row.name))
         kinds = {c.kind for c in conditions if c.target in (source.id, source.row.id)}
         if kinds.isdisjoint(("afterok", "afterany", "afternotok")):
@@ -143,16 +195,28 @@ async def with_inputs(
     )
 
 
-async def _latest_run(store: Store, source: Found) -> Found:
-    """Return the job itself, or for the template of a schedule its latest run."""
-    if source.row.terms.schedule is None:
-        return source
-    for fire in await store.schedules.fires(source.row.id):
-        if fire.call_id and (row := await store.jobs.get(fire.call_id)) is not None:
-            return source._replace(row=row)
+async def _run_at(store: Store, template: Found, until_us: int, *, is_exact: bool) -> Found:
+    """Return the latest run of a scheduled job that was due until a time."""
+    runs = await store.schedule_runs.between(template.row.id, 0, until_us, limit=RUNS_SEARCHED)
+    schedule = await store.schedules.get(template.row.id)
+    if is_exact and schedule is not None:
+        runs = [each for each in runs if not each.is_extra][:1]
+        # Before its creation, a schedule has rows only for the times that were backfilled.
+        if runs and calendar.due_times(
+            schedule.schedule,
+            anchor_us=schedule.anchor_us,
+            after_us=runs[0].due_at_us,
+            last_us=min(until_us, schedule.created_us),
+            limit=1,
+        ):
+            runs = []
+    for run in runs:
+        if run.run_id and (row := await store.jobs.get(run.run_id)) is not None:
+            return template._replace(row=row)
+    command = f"hostctl schedule run {template.row.name}"
     raise ConflictError(
-        f"--input: the schedule of {source.title} has no run",
-        hint=f"hostctl schedule run {source.row.name} starts one",
+        f"--input: the schedule of {template.title} has no run" + " for that time" * is_exact,
+        hint=f"{command} with the same range comes first" if is_exact else f"{command} starts one",
         option="input",
     )
 
@@ -170,7 +234,9 @@ async def _check_may_succeed(store: Store, source: Found) -> None:
         )
 
 
-def _as_template(job: AddPipelineJob, schedule: Schedule, inputs: Sequence[JobInput]) -> AddJob:
+def _as_template(
+    job: AddPipelineJob, schedule: Schedule, inputs: Sequence[JobInput]
+) -> AddPipelineJob:
     try:
         calendar.check(schedule)
     except InvalidError as error:
@@ -202,7 +268,12 @@ def pipeline_notes(job: AddJob, wanted: NewJob) -> list[str]:
         for each, given in zip(job.program.inputs, wanted.inputs, strict=True)
         if not given.path
     ]
-    if (schedule := job.terms.schedule) is not None:
+    if isinstance(job, AddPipelineJob) and job.namesakes:
+        notes.append(
+            f"it replaces the scheduled job {job.namesakes[0]}, and keeps its history and its"
+            f" sharing; hostctl schedule list shows when it is due next"
+        )
+    elif (schedule := job.terms.schedule) is not None:
         due_us = calendar.next_due_us(schedule, anchor_us=job.at_us, after_us=job.at_us)
         notes.append(
             f"its first run is due at {spell_moment(due_us / 1e6)}; hostctl schedule run"

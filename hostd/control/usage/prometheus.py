@@ -22,7 +22,9 @@ from hostd.store import Store
 if TYPE_CHECKING:
     from hostd.ids import HostId
     from hostd.model import GPUInfo, HostInfo
+    from hostd.model.schedules import Health
     from hostd.peer.reports import HostReport
+    from hostd.store.schedules import ScheduleRow
 
 MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -37,7 +39,7 @@ class _Scrape(Collector):
         return self._metrics
 
 
-async def exposition(
+async def exposition(  # noqa: PLR0913 - one for each source of figures
     store: Store,
     clock: Clock,
     cas: CAS,
@@ -46,6 +48,7 @@ async def exposition(
     cluster_hosts: Hosts,
     gpu_views: GPUViews,
     copies: CopyReport | None,
+    schedule_health: Mapping[str, Health],
 ) -> bytes:
     """All figures, as the leader knows them."""
     accounting = store.accounting
@@ -59,6 +62,7 @@ async def exposition(
         _family("job_tasks", "Tasks of open jobs.", "owner state", await accounting.task_counts()),
         *_usage(await accounting.sums(["user", "kind"])),
         *_calls(dispatcher),
+        *_schedules(await store.schedules.all(), schedule_health),
         *_store(store, cas),
         *(_copies(copies) if copies is not None else ()),
     ]
@@ -200,6 +204,19 @@ def _calls(dispatcher: Scheduler) -> Iterator[Metric]:
     yield _one("input_retries_total", "Retries of inputs under this leader.", now.retries)
     text = "Containers of functions that this leader has started."
     yield _one("function_containers_started_total", text, now.containers_started)
+
+
+def _schedules(rows: Sequence[ScheduleRow], health: Mapping[str, Health]) -> Iterator[Metric]:
+    labels = "schedule environment owner schedule_id"
+    keyed = [
+        ((each.function, each.environment, each.owner, each.function_id), each) for each in rows
+    ]
+    text = "Whether the schedule is neither failing nor late."
+    yield _family(
+        "schedule_ok", text, labels, ((*key, e.function_id not in health) for key, e in keyed)
+    )
+    text = "Whether the schedule is paused."
+    yield _family("schedule_paused", text, labels, ((*key, each.is_paused) for key, each in keyed))
 
 
 def _store(store: Store, cas: CAS) -> Iterator[Metric]:

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 OWN_VARIABLES = (
     *("HOSTD_JOB_ID", "HOSTD_JOB_NAME", "HOSTD_APP_ID", "HOSTD_FUNCTION", "HOSTD_ATTEMPT"),
     *("HOSTD_ARRAY_INDEX", "HOSTD_CONTAINER_ID", "HOSTD_TOKEN"),
+    *("HOSTD_DUE_TIME", "HOSTD_DUE_DATE"),
 )
 """They differ between the copies of one template, which has none of them."""
 GPU_VARIABLE = "NVIDIA_VISIBLE_DEVICES"

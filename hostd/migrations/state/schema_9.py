@@ -17,6 +17,7 @@ from hostd.migrations.state import (
     lasting_data,
     members,
     rented_work,
+    schedule_runs,
     volume_history,
     volume_locks,
 )
@@ -115,5 +116,6 @@ def migrate(db: sqlite3.Connection) -> None:
     rented_work.migrate(db)
     collisions.migrate(db)
     volume_history.migrate(db)
+    schedule_runs.migrate(db)
     volume_locks.migrate(db)
     lasting_data.migrate(db)

@@ -34,7 +34,7 @@ class AppInfo(TypedDict):
 
 class AppProblem(TypedDict):
     id: str
-    kind: Literal["crash_loop", "schedule"]
+    kind: Literal["crash_loop", "late", "schedule"]
     app_id: str
     function: str
     owner: str
@@ -577,14 +577,6 @@ class Finding(TypedDict):
     level: Literal["error", "ok", "warning"]
     text: str
     hint: str
-
-class FireInfo(TypedDict):
-    id: str
-    due_at_us: int
-    at_us: int
-    outcome: Literal["by hand", "skipped", "started"]
-    state: Literal["cancelled", "failed", "running", "succeeded"] | None
-    error: str
 
 class FunctionDetails(TypedDict):
     id: str
@@ -1516,6 +1508,11 @@ class QueueItems(TypedDict):
     last: int
     more: bool
 
+class QueuedBackfill(TypedDict):
+    due_at_us: list[int]
+    at_us: list[int]
+    parallel: int
+
 class Ranking(TypedDict):
     metric: str
     goal: Literal["max", "min"]
@@ -1628,6 +1625,12 @@ class Schedule(TypedDict):
     months: int
     seconds: float
     overlap: Literal["allow", "replace", "skip"]
+    due_parameter: str
+    due_as_date: bool
+
+class ScheduleDay(TypedDict):
+    date: str
+    counts: dict[str, int]
 
 class ScheduleInfo(TypedDict):
     id: str
@@ -1638,8 +1641,18 @@ class ScheduleInfo(TypedDict):
     is_paused: bool
     next_at_us: int | None
     last_call_id: str | None
-    is_failing: bool
+    state: Literal["failing", "late", "ok"]
     owner: str
+
+class ScheduleRun(TypedDict):
+    id: str
+    due_at_us: int
+    due: str
+    at_us: int
+    state: Literal["cancelled", "failed", "missed", "running", "skipped", "succeeded", "unknown", "waiting"]
+    cause: Literal["backfill", "hand", "schedule"]
+    attempts: int
+    reason: str
 
 class Schema(TypedDict):
     type: NotRequired[Literal["array", "boolean", "integer", "null", "number", "object", "string"] | None]

@@ -134,6 +134,7 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
             if each.field and each.is_given(options[each.key])
         },
         "name": job.name,
+        "has_default_name": not values["name"] or None,
         "environment": environment_of(options["environment"]),
         "image_id": "",
         "command": job.command,

@@ -133,7 +133,10 @@ def copy_grants(db: sqlite3.Connection, source: str, target: str) -> None:
 
 
 def _share(db: sqlite3.Connection, _index: int, command: Share) -> None:
-    for subject in command.subjects:
+    # The earlier runs of a schedule are shared through the templates that it had then.
+    replaced = "SELECT id FROM replaced_templates WHERE schedule_id = ?"
+    earlier = [row[0] for each in command.subjects for row in db.execute(replaced, (each,))]
+    for subject in (*command.subjects, *earlier):
         if command.access != "none":
             for grantee in command.grantees:
                 grant(db, subject, grantee, command.access, variables=command.has_variables)

@@ -188,7 +188,7 @@ def test_scheduled_function_runs_by_itself_until_it_is_paused(daemon, program):
         listed = daemon.hostctl("schedule", "history", "ticker.tick", "--json")
         return json.loads(listed.stdout)["items"]
 
-    until(lambda: any(each["outcome"] == "started" for each in fires()))
+    until(lambda: any(each["id"] for each in fires()))
     call_id = next(each["id"] for each in fires() if each["id"])
     assert hostd.FunctionCall.from_id(call_id).get(timeout=60) == "tock"
     assert daemon.hostctl("schedule", "pause", "ticker.tick").returncode == 0

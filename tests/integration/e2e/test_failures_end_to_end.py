@@ -141,8 +141,9 @@ def test_a_crash_loop_and_a_failing_schedule_are_shown_told_once_and_mended(daem
     daemon.hostctl("schedule", "run", "shaky.nightly", check=True)
     wait_for("all is well", lambda: not get(daemon, "problems")["items"])
     assert "no crash loop" in daemon.hostctl("status").stdout
-    assert [each["name"] for each in told].count("shaky.Model") == 1
-    assert [each["name"] for each in told].count("shaky.nightly") == 1
+    for name in ("shaky.Model", "shaky.nightly"):
+        wait_for("its recovery", lambda name=name: [e["name"] for e in told].count(name) > 1)
+        assert [e["event"] for e in told if e["name"] == name] == ["failed", "recovered"]
 
 
 def test_common_mistakes_get_a_hint(daemon, program, tmp_path):

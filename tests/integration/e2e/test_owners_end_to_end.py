@@ -166,5 +166,5 @@ def test_deployment_rollback_and_run_take_effect_once_when_answers_are_lost(daem
         [yearly] = [each["id"] for each in app["functions"] if each["name"] == "yearly"]
         with proxy.lose("/run"):
             call = ask(client, "POST", f"/api/v1/schedules/{yearly}/run")
-        fires = client.request("GET", f"/api/v1/schedules/{yearly}/fires")["items"]
+        fires = client.request("GET", f"/api/v1/schedules/{yearly}/runs")["items"]
         assert [each["id"] for each in fires] == [call["id"]]

@@ -174,16 +174,60 @@ def test_a_due_run_is_skipped_while_one_runs_and_fails_for_a_disabled_owner(lab)
     template = lab.ada.api.call(routes.submit_job(body={**body, "schedule": {"seconds": 1}}))["id"]
 
     def fires():
-        return lab.admin.call(routes.list_fires(template))["items"][::-1]
+        return lab.admin.call(routes.list_schedule_runs(template))["items"][::-1]
 
     wait_for("two times", lambda: len(fires()) >= 2)
-    assert [each["outcome"] for each in fires()[:2]] == ["started", "skipped"]
+    assert [each["state"] for each in fires()[:2]] == ["running", "skipped"]
     lab.admin.call(routes.change_user(lab.ada.name, body={"is_disabled": True}))
     lab.admin.call(routes.cancel_job(fires()[0]["id"]))
 
     refused = wait_for("a refusal", lambda: [e for e in fires() if e["state"] == "failed"])[0]
     assert "is disabled" in lab.admin.call(routes.show_job(refused["id"]))["reason"]
-    assert [e["is_failing"] for e in lab.admin.call(routes.list_schedules())["items"]] == [True]
+    assert [e["state"] for e in lab.admin.call(routes.list_schedules())["items"]] == ["failing"]
+
+
+def test_a_backfill_of_jobs_gives_each_run_its_day_and_that_days_input(daemon, lab):
+    ada, name = lab.ada, f"day-{uuid.uuid4().hex[:6]}"
+    daily = "0 0 * * * Asia/Tokyo"
+    source = submit(ada, "echo $HOSTD_DUE_TIME >day", schedule=daily, name=name)
+    script = "echo $HOSTD_DUE_DATE $(cat /in/day)"
+    reader = submit(ada, script, schedule=daily, inputs={"/in": source})
+
+    def backfill(job, last):
+        days = ("--from", "2026-05-01", "--to", last)
+        return daemon.hostctl("--yes", "-o", "jsonl", "schedule", "run", job.object_id, *days)
+
+    assert backfill(source, "2026-05-02").returncode == 0
+    done = backfill(reader, "2026-05-03")
+    first, second, third = map(json.loads, done.stdout.splitlines())
+    assert output(ada.job(first["id"])) == ["2026-05-01 2026-05-01T00:00:00+09:00"]
+    assert output(ada.job(second["id"])) == ["2026-05-02 2026-05-02T00:00:00+09:00"]
+    assert "has no run for that time" in third["reason"]
+    assert done.returncode == 1
+
+
+def test_submitting_a_schedule_again_replaces_it_and_keeps_what_it_had(lab):
+    ada, name = lab.ada, f"twice-{uuid.uuid4().hex[:6]}"
+    old = submit(ada, "echo old >n", schedule=RARELY, name=name)
+    reader = submit(ada, "cat /in/n", schedule=RARELY, inputs={"/in": old})
+    old.share(lab.bo.name)
+    earlier = run_now(ada, old)
+    new = submit(ada, "echo new >n", schedule=RARELY, name=name)
+
+    listed = ada.api.call(routes.list_schedules())["items"]
+    assert [each["id"] for each in listed if each["function"] == name] == [new.object_id]
+    assert old.info()["state"] == "cancelled"
+    run_now(ada, new)
+    assert output(run_now(ada, reader)) == ["new"]
+    assert len(lab.bo.api.call(routes.list_schedule_runs(new.object_id))["items"]) == 2
+    new.unshare()
+    assert lab.bo.job(earlier.object_id).info()["is_withheld"]
+
+
+def test_the_same_schedule_is_not_doubled_under_another_default_name(lab):
+    submit(lab.ada, "echo one", schedule=RARELY)
+    with pytest.raises(ConflictError, match="already runs this command"):
+        submit(lab.ada, "echo one", schedule=RARELY)
 
 
 DRIVER = """

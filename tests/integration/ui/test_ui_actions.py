@@ -315,3 +315,26 @@ def test_a_failing_schedule_is_red_and_its_call_opens_on_its_traceback(tab, host
     expect(page.locator("pre.text")).to_contain_text("line 4, in sync")
     for name in ("broken", "twin"):
         host.hostctl("-y", "app", "stop", name, check=True)
+
+
+def test_a_day_of_a_schedules_calendar_is_run_again_and_opened(tab, host, api, tmp_path):
+    (tmp_path / "days.py").write_text(
+        "import datetime, hostd\napp = hostd.App('days')\n"
+        "@app.function(schedule=hostd.Cron('0 0 * * *', timezone='Asia/Tokyo'))\n"
+        "def load(due: datetime.datetime):\n"
+        "    print('loading', due.isoformat())\n    assert due.day != 2\n"
+    )
+    host.hostctl("deploy", str(tmp_path / "days.py"), check=True)
+    done = host.hostctl("schedule", "run", "days.load", "--from=2026-05-01", "--to=2026-05-03")
+    assert "2 of 3 due times succeeded; 1 failed" in done.stderr
+    (schedule,) = [each for each in api("schedules")["items"] if each["function"] == "days.load"]
+    page = tab().open(f"/schedules/{schedule['id']}?month=2026-05")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("failing")
+    page.get_by_role("link", name="2026-05-02: 1 failed").click()
+    expect(page.get_by_role("row").filter(has_text="AssertionError")).to_have_count(1)
+    act(page, "Run again")
+    runs = f"schedules/{schedule['id']}/runs?first=2026-05-02&last=2026-05-02"
+    wait_for("it ran again", lambda: api(runs)["items"][0]["attempts"] == 2)
+    page.get_by_role("link", name="Open", exact=True).click()
+    expect(page.get_by_text("loading 2026-05-02T00:00:00+09:00").first).to_be_visible()
+    host.hostctl("--yes", "app", "stop", "days", check=True)

@@ -7,8 +7,14 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from hostd.errors import InvalidError
-from hostd.functions.calendar import check, next_due_us
-from hostd.functions.schedules import NO_ARGUMENTS
+from hostd.functions.calendar import (
+    check,
+    due_times,
+    latest_due_times,
+    next_due_us,
+    parse_range_end,
+)
+from hostd.functions.schedules import arguments_for
 from hostd.model import Schedule
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -104,5 +110,29 @@ def test_what_can_never_be_due_is_refused(schedule):
         check(schedule)
 
 
-def test_calls_of_schedules_have_no_arguments():
-    assert pickle.loads(NO_ARGUMENTS) == ((), {})
+def test_a_function_without_a_parameter_for_the_due_time_gets_no_arguments():
+    assert pickle.loads(arguments_for(Schedule(seconds=5), 1)) == ((), {})
+
+
+def test_a_period_is_counted_backwards_from_its_anchor():
+    anchor = us("2027-03-31T12:00")
+    times = due_times(
+        Schedule(months=1), anchor_us=anchor, after_us=us("2027-01-01"), last_us=anchor, limit=9
+    )
+    assert times == [us("2027-01-31T11:00"), us("2027-02-28T11:00"), anchor]
+
+
+@pytest.mark.parametrize("schedule", [Schedule(seconds=60), Schedule(cron="* * * * *")])
+def test_the_latest_due_times_of_many_years_are_found(schedule):
+    first, last = us("2000-01-01"), us("2027-01-01")
+    times = latest_due_times(schedule, anchor_us=first, after_us=first, last_us=last, limit=3)
+    assert times == [last - 120_000_000, last - 60_000_000, last]
+
+
+@pytest.mark.parametrize(("day", "hours"), [("2027-03-28", 23), ("2027-10-31", 25)])
+def test_a_date_means_the_whole_day_in_the_schedules_zone(day, hours):
+    schedule = Schedule(cron="0 * * * *", timezone="Europe/Berlin")
+    first, last = (parse_range_end(schedule, day, is_last=each) for each in (False, True))
+    assert (
+        len(due_times(schedule, anchor_us=0, after_us=first - 1, last_us=last, limit=99)) == hours
+    )

@@ -1,4 +1,4 @@
-"""Durable calls and schedules over a real store, with containers that do what the test says."""
+"""Durable calls over a real store, with containers that do what the test says."""
 
 import asyncio
 import hashlib
@@ -11,9 +11,8 @@ from hostd.errors import ConflictError, InvalidError
 from hostd.functions import credit
 from hostd.functions import durable as durable_module
 from hostd.functions.durable import DurableCalls
-from hostd.functions.schedules import Schedules
 from hostd.ids import AppId, Digest, FunctionId, new_id
-from hostd.model import FunctionSpec, Schedule
+from hostd.model import FunctionSpec
 from hostd.store import Store
 from hostd.store.apps import Definition, PublishApp
 from tests.fakes.cluster_of_one import ClusterOfOne
@@ -47,7 +46,6 @@ class Host:
             blobs=blobs,
             clock=self.clock,
         )
-        self.schedules = Schedules(store=store, durable=self.durable, jobs=None, clock=self.clock)
 
     def run_app(self, app_id, functions):
         """Run an app whose containers answer at once with the payload, as long as ``answers``."""
@@ -155,34 +153,6 @@ async def test_one_key_is_one_call_and_generators_are_refused(store):
         assert await host.results(first) == [(0, b"1")]
         with pytest.raises(InvalidError, match="cannot be spawned"):
             await host.durable.spawn(generator, [b"1"])
-
-
-async def test_missed_schedule_runs_once_and_a_running_call_is_not_overtaken(store):
-    clock = ClusterOfOne().clock
-    hourly = FunctionSpec(
-        name="report", image_id=SPEC.image_id, module="m", qualname="r",
-        schedule=Schedule(cron="0 * * * *"),
-    )  # fmt: skip
-    app_id, functions = await publish(store, hourly, at_us=clock.wall_us())
-    host = Host(store, Blobs(), clock)
-    host.run_app(app_id, functions)
-
-    async def outcomes():
-        return [each.outcome for each in await store.schedules.fires(functions["report"])]
-
-    async with host.running():
-        assert 0 < await host.schedules.fire_due() <= 60
-        assert await outcomes() == []
-        clock.advance(5 * 3_600_000_000)
-        await host.schedules.fire_due()
-        assert await outcomes() == ["started"]
-        [row] = await store.schedules.all()
-        await host.results(row.last_call_id)
-        host.answers = False
-        for _ in range(2):
-            clock.advance(3_600_000_000)
-            await host.schedules.fire_due()
-        assert await outcomes() == ["skipped", "started", "started"]
 
 
 @pytest.fixture

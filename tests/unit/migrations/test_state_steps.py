@@ -12,6 +12,7 @@ from hostd.migrations import commands
 from hostd.migrations.state import STEPS
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store import SCHEMA_VERSION, schema
+from hostd.store.pipelines.schedule_runs import RecordDueTimes
 from tests.support.old_state import OldState
 
 
@@ -217,3 +218,26 @@ def test_invited_members_are_untied_from_their_inviter_and_other_tokens_are_not(
     ]
     tied = old.rows("SELECT DISTINCT id FROM lineage ORDER BY id")
     assert tied == [("tk-ci",), ("tk-own",), ("tk-second",)]
+
+
+def test_each_fire_of_a_schedule_gets_the_outcome_of_its_call(old):
+    old.add("schedules", function_id="fu-1", schedule='{"cron": "0 2 * * *"}', considered_us=9)
+    old.add("calls", id="fc-good", ended_at_us=5, problem=None)
+    old.add("calls", id="fc-bad", ended_at_us=5, failed=1, problem=None)
+    for due, call in enumerate(["fc-gone", "fc-good", "fc-bad", None], 1):
+        outcome = "started" if call else "skipped"
+        fire = {"due_at_us": due, "at_us": due, "call_id": call, "outcome": outcome}
+        old.add("schedule_fires", function_id="fu-1", **fire)
+    assert old.migrated("SELECT state, setback FROM schedule_runs") == [
+        ("unknown", ""),
+        ("succeeded", ""),
+        ("failed", "failed"),
+        ("skipped", "skipped"),
+    ]
+    assert old.rows("SELECT created_us, succeeded_us FROM schedules") == [(9, 2)]
+
+
+def test_a_skipped_fire_that_was_logged_but_not_applied_is_translated():
+    fire = {"kind": "RecordFire", "at_us": 2, "function_id": "fu-1", "due_at_us": 1}
+    data = commands.translated(msgspec.json.encode(fire | {"call_id": None, "outcome": "skipped"}))
+    assert msgspec.json.decode(data, type=RecordDueTimes).due_at_us == (1,)

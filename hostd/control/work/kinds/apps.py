@@ -138,7 +138,7 @@ class AppKind(KeepsNoFiles):
         of_app = await self.problems.list_problems(work.id)
         if not (problems := [each for each in of_app if work.named_function in ("", each.id)]):
             return found
-        first, *others = [f"{each.function} is failing: {each.text}" for each in problems]
+        first, *others = [f"{each.function} is {each.health}: {each.text}" for each in problems]
         see = [f"try     hostctl logs {each.see}" for each in problems]
         return replace(found, sentence=first, lines=[*others, found.sentence, *found.lines, *see])
 
