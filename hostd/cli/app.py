@@ -11,6 +11,7 @@ import click
 from hostd.cli.access.sharing import add_sharing
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
+from hostd.cli.rollout import report_tests
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import age, moment
 from hostd.errors import NotFoundError
@@ -129,6 +130,7 @@ def roll_back(settings: Settings, app: str, version: int | None, environment: st
     """
     path = f"/api/v1/apps/{quote(app_id(settings, app, environment), safe='')}/rollback"
     record = settings.change("POST", path, {"version": version})
+    report_tests(settings, record)
     lines = [("app", record["app"]["name"]), ("version", record["version"])]
     print_record(settings, {**record, "id": record["app"]["id"]}, lines)
 

@@ -41,6 +41,7 @@ def _inputs(call: Mapping[str, Any]) -> str:
 COLUMNS: Columns = (
     ("CALL", lambda item: item["id"]),
     ("FUNCTION", lambda item: item["function"]),
+    ("VERSION", lambda item: item.get("version") or "-"),
     ("OWNER", lambda item: item.get("owner") or "-"),
     ("KIND", lambda item: item["kind"]),
     ("STATE", lambda item: item["state"]),
@@ -115,6 +116,7 @@ def show_call(settings: Settings, call: str) -> None:
         ("id", record["id"]),
         ("function", record["function"]),
         ("app", record["app_id"]),
+        ("version", record.get("version") or "-"),
         ("owner", record.get("owner") or "-"),
         ("state", record["state"]),
         ("created", moment(record["created_at_us"])),

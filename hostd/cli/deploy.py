@@ -31,14 +31,13 @@ if TYPE_CHECKING:
     "--strategy",
     type=click.Choice(["rolling", "recreate"]),
     default="rolling",
-    help="Running inputs finish in the old version (rolling) or restart in the new (recreate).",
+    help="Running calls finish in the old version (rolling) or restart in the new (recreate).",
 )
 @click.option(
     "--wait",
     "wait_s",
     type=Duration(),
-    default="2m",
-    help="How long to wait for a version that replaces running containers (default: 2m; 0: not).",
+    help="How long to wait for the version to start. With 0 it is published without a test.",
 )
 @click.argument("ref", metavar="FILE[::APP]")
 @click.pass_obj
@@ -50,13 +49,14 @@ def command(
     environment: str | None,
     tag: str,
     strategy: str,
-    wait_s: float,
+    wait_s: float | None,
 ) -> None:
     """Publish an app, so that its functions stay callable.
 
-    If the version replaces running containers, the command waits until it has started, and fails if
-    it does not. An unchanged version is not published again. hostctl app history lists the
-    versions, and hostctl app rollback returns to an earlier one.
+    Each changed scheduled function and endpoint is first started once, without being called. If one
+    cannot start, the command fails and the previous version stays. An unchanged version is not
+    published again. hostctl app history lists the versions, and hostctl app rollback returns to an
+    earlier one.
     """
     apps = chosen_apps(*load(ref, as_module=as_module))
     if name is not None and len(apps) > 1:
@@ -70,6 +70,7 @@ def command(
                 tag=tag,
                 strategy="recreate" if strategy == "recreate" else "rolling",
                 client=settings.client(),
+                wait=wait_s,
                 observer=shown,
             )
         assert app.deployment is not None

@@ -17,6 +17,7 @@ COLUMNS: Columns = (
     ("OWNER", lambda item: item.get("owner") or "-"),
     ("STATE", lambda item: item["state"]),
     (">AGE", lambda item: age(item["started_at_us"])),
+    ("VERSION", lambda item: str(item.get("version") or "-")),
     (">INPUTS", lambda item: str(item["inputs_done"])),
     (">MEMORY", lambda item: size(item.get("memory_bytes"))),
     ("CALL", lambda item: item.get("call_id") or "-"),

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from hostd.agent.functions.events import is_lost
 from hostd.agent.functions.survivors import web_methods
 from hostd.clock import Clock
+from hostd.functions.apps import Apps
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call, Input, InputPhase
 from hostd.functions.container import Container
@@ -77,6 +78,7 @@ class Adoption:
         self,
         *,
         launcher: ContainerLauncher,
+        apps: Apps,
         fleet: Fleet,
         attempts: Attempts,
         clock: Clock,
@@ -89,6 +91,7 @@ class Adoption:
     ) -> None:
         """Args:
         launcher: has the containers.
+        apps: knows which versions of their apps run.
         fleet: takes them.
         attempts: knows which of their inputs are waited for.
         clock: for what they run.
@@ -101,6 +104,7 @@ class Adoption:
         """
         self._rollouts = rollouts
         self._launcher = launcher
+        self._apps = apps
         self._fleet = fleet
         self._attempts = attempts
         self._retired_pool = retired_pool
@@ -114,11 +118,21 @@ class Adoption:
 
     def settle(self, pool: Pool) -> None:
         """Take the containers of this function that are there already."""
+        app = self._apps.find(pool.function.app_id)
+        is_newest = pool.function.version == app.version
+        if pool.function.version > app.version:
+            return  # A candidate must start containers of its own.
         of_other_versions = []
         for survivor in whole(self._launcher.survivors_of(pool.function.id)):
-            if is_same(survivor.function, pool.function):
+            version = survivor.function.version or app.version
+            is_own = version == pool.function.version
+            if is_own and is_same(survivor.function, pool.function) and self._is_fresh(survivor):
                 self._take(pool, survivor)
-            else:
+            elif is_newest and version > app.version:
+                retired = self._retired_pool(pool, survivor.function)
+                self._fleet.stop(self._fleet.adopt(retired, survivor), "it was never published")
+            elif is_own or (is_newest and pool.web_methods and not app.lacks(version)):
+                # The others wait for the pools of their own version, as their nested calls must.
                 of_other_versions.append(survivor)
         # Ids begin with the time, so the latest version that has started becomes the stand-in.
         for survivor in sorted(of_other_versions, key=lambda each: each.id, reverse=True):
@@ -128,9 +142,14 @@ class Adoption:
                 if is_guest(container.host_id):  # Nothing proves that it runs a deployed version.
                     end = self._fleet.drain if survivor.inputs else self._fleet.stop
                     end(container, REPLACED)
-            elif has_request or self._attempts.expects(survivor):
+            elif has_request or self._attempts.expects(survivor) or not self._is_fresh(survivor):
                 # It finishes its long inputs. Others end when nobody has claimed them.
                 self._settle_retired(self._retired_pool(pool, survivor.function), survivor)
+
+    def _is_fresh(self, survivor: Survivor) -> bool:
+        """Return whether none of a container's secrets has changed since it started."""
+        known = self._fleet.secret_revisions
+        return all(known.get(key, had) == had for key, had in survivor.function.secret_revisions)
 
     def _stand_in_with(self, survivor: Survivor, pool: Pool) -> Pool | None:
         """Return the pool in which an old container may go on serving web requests."""
@@ -161,7 +180,8 @@ class Adoption:
         container = self._fleet.adopt(pool, survivor)
         for held in survivor.inputs:
             self._occupy(container, held)
-        self._fleet.drain(container, REPLACED)
+        end = self._fleet.drain if survivor.inputs else self._fleet.stop
+        end(container, REPLACED)
 
     def end(self, pool: Pool) -> None:
         """End those of a function that has stopped: they would keep their places from others."""

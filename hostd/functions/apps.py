@@ -25,12 +25,18 @@ class App:
     name: str
     created_at_us: int
     pools: dict[FunctionId, Pool]
+    version: int = 0
+    """The version that ``pools`` belong to, if the app is deployed."""
+    others: dict[int, dict[FunctionId, Pool]] = field(default_factory=dict)
+    """The pools of the versions that run beside it; see ``versions``."""
     retired: list[Pool] = field(default_factory=list)
     """Of earlier versions, while their containers end."""
     sinks: list[AppSink] = field(default_factory=list)
     owner: str = ""
     """Who ran or deployed it; empty: it is everybody's."""
     is_running: bool = True
+    is_tentative: bool = False
+    """It was added only for the test of a candidate, so its id may come again after it stops."""
     tags: dict[str, str] = field(default_factory=dict)
     """Of an app that the store does not know."""
     reason: str = ""
@@ -39,8 +45,17 @@ class App:
     @property
     def containers(self) -> Iterator[Container]:
         """Those that have not ended."""
-        pools = (*self.pools.values(), *self.retired)
+        pools = (*self.open_pools, *self.retired)
         return (each for pool in pools for each in pool.containers.values())
+
+    @property
+    def open_pools(self) -> list[Pool]:
+        """The pools of all its versions that may start containers, those of the newest first."""
+        return [pool for pools in (self.pools, *self.others.values()) for pool in pools.values()]
+
+    def lacks(self, version: int) -> bool:
+        """Return whether this is an earlier version that has no pools."""
+        return 0 < version < self.version and version not in self.others
 
 
 class Apps:
@@ -59,6 +74,8 @@ class Apps:
         Raises:
             AlreadyExistsError: its id or one of its functions' is in use.
         """
+        if app.id in self.stopped and self.stopped[app.id].is_tentative:
+            del self.stopped[app.id]
         if app.id in self.running or app.id in self.stopped:
             raise AlreadyExistsError(f"app {app.id} exists already")
         for function_id in app.pools:
@@ -107,6 +124,17 @@ class Apps:
         if app is None:
             raise NotFoundError(f"app {app_id} does not exist")
         return app
+
+    def all_pools(self) -> Iterator[Pool]:
+        """Yield the pools of all versions of the running apps."""
+        return (pool for app in self.running.values() for pool in app.open_pools)
+
+    def kept_for(self, retired: Pool) -> Pool | None:
+        """Return the pool that runs the remaining calls of a retired pool's version, if any."""
+        function = retired.function
+        app = self.running.get(function.app_id)
+        kept = None if app is None else app.others.get(function.version, {}).get(function.id)
+        return None if kept is None or kept.is_closed else kept
 
     def all(self) -> Iterable[App]:
         """Running ones first, each group oldest first."""

@@ -23,6 +23,7 @@ What is tried again:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
@@ -245,6 +246,7 @@ class Call:
         "kind",
         "made_by",
         "method",
+        "on_begun",
         "origin",
         "outcomes",
         "owner",
@@ -257,6 +259,7 @@ class Call:
         "start",
         "state",
         "total",
+        "version",
         "yielded_before",
     )
 
@@ -302,6 +305,10 @@ class Call:
         """The id of that input, or of the call that has spawned this one."""
         self.owner: str = parent.owner if parent is not None else pool.owner
         self.depth = parent.depth + 1 if parent is not None else 0
+        self.version = 0
+        """The version of a deployed app on which its run has begun, and which it keeps."""
+        self.on_begun: Callable[[int], None] | None = None
+        """Is told that version before the first input starts."""
         self.app_id: AppId = pool.function.app_id
         self.function_id: FunctionId = pool.function.id
         self.method = method
@@ -342,6 +349,12 @@ class Call:
     def is_open(self) -> bool:
         """Whether ``done`` is still to come."""
         return self.state is CallState.QUEUED or self.state is CallState.RUNNING
+
+    def begin_on(self, version: int) -> None:
+        """Bind a call that has no version yet to the one that runs its first input."""
+        self.version = version
+        if version and self.on_begun is not None:
+            self.on_begun(version)
 
     def add(
         self,

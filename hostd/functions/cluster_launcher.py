@@ -165,6 +165,10 @@ class ClusterLauncher:
         found = itertools.chain.from_iterable(everywhere)
         return [each for each in found if each.function.id == function_id]
 
+    def surviving_functions(self) -> list[FunctionDefinition]:
+        """Return what each container runs that goes on without a scheduler, on all hosts."""
+        return [e.function for host_id in self._hosts for e in self.survivors_on(host_id).values()]
+
     def may_appear(self, container_id: ContainerId) -> bool:
         """Whether it may be a container of an earlier leader that is still to be resumed."""
         if container_id in self._places:

@@ -246,7 +246,7 @@ class Credit:
         ]
         if not stalled:
             return
-        pools = (pool for pool in self._engine.apps.pools.values() if _is_stuck(pool))
+        pools = (pool for pool in self._engine.apps.all_pools() if _is_stuck(pool))
         waiting = {entry.call.owner for pool in pools for entry in pool.line}
         for flow in stalled:
             if flow.call.owner in waiting:

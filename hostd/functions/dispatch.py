@@ -19,6 +19,7 @@ Times are monotonic microseconds.
 
 from __future__ import annotations
 
+import hashlib
 import math
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -36,8 +37,8 @@ from hostd.functions.footprint import Footprint, Shortage
 from hostd.functions.line import Line
 from hostd.functions.models.balancer import Balancer
 from hostd.functions.models.users import Users
-from hostd.ids import ContainerId, HostId
-from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, VolumeMount
+from hostd.ids import ContainerId, FunctionId, HostId, derived_id
+from hostd.model import BucketMount, FunctionDefinition, FunctionSpec, InputTimings, VolumeMount
 from hostd.model.served_models import NAME_VARIABLE
 
 if TYPE_CHECKING:
@@ -95,6 +96,21 @@ class Trial(Enum):
     FAILED = auto()
 
 
+def _limits_of(spec: FunctionSpec) -> Limits:
+    return Limits(
+        min_containers=spec.min_containers // spec.size,  # The limits count gangs.
+        max_containers=spec.max_containers and spec.max_containers // spec.size,
+        buffer_containers=spec.buffer_containers // spec.size,
+        scaledown_window_us=round(spec.scaledown_window_s * 1e6),
+        single_use=spec.single_use,
+    )
+
+
+def _secret_ids(spec: FunctionSpec) -> tuple[str, ...]:
+    of_buckets = (each.secret for each in spec.mounts if isinstance(each, BucketMount))
+    return (*spec.secrets, *filter(None, of_buckets))
+
+
 class Pool:
     """A function's inputs and containers."""
 
@@ -107,13 +123,10 @@ class Pool:
         self.owner = owner
         """Of its app."""
         self._clock = clock
-        self.limits = Limits(
-            min_containers=spec.min_containers // spec.size,  # The limits count gangs.
-            max_containers=spec.max_containers and spec.max_containers // spec.size,
-            buffer_containers=spec.buffer_containers // spec.size,
-            scaledown_window_us=round(spec.scaledown_window_s * 1e6),
-            single_use=spec.single_use,
-        )
+        self.limits = _limits_of(spec)
+        self.request_id = function.id
+        """The id of its request in the queue, which each version of a function has for itself."""
+        self.secret_ids = _secret_ids(spec)
         self.timeout_us = round(spec.timeout_s * 1e6)
         self.is_exclusive = is_exclusive(spec)
         self.volume_ids = [each.volume_id for each in spec.mounts if isinstance(each, VolumeMount)]
@@ -170,10 +183,6 @@ class Pool:
         self.trial = Trial.NONE
         self.accepts_stand_in = True
         """This is false once the version has started, or if its deployment does not roll."""
-        self.replaced_us = -math.inf
-        """A rolling deployment replaced the pool at this time, if this leader has seen that."""
-        self.earlier_calls: frozenset[str] = frozenset()
-        """The origins of the calls that were open then."""
         self.web_methods = web_methods(spec)
         self.is_held_by = ""
         """What keeps it from asking for the containers that it should have, in words."""
@@ -200,6 +209,18 @@ class Pool:
     def queued(self) -> int:
         """How many inputs wait for a container."""
         return self.line.count
+
+    def set_aside(self) -> None:
+        """Make it the pool of a version that is not the newest, which keeps no spare containers."""
+        identity = hashlib.sha256(f"{self.function.id}@{self.function.version}".encode()).digest()
+        self.request_id = FunctionId(derived_id("fu", identity))
+        self.limits = replace(self.limits, min_containers=0, buffer_containers=0)
+        self.trial = Trial.NONE
+
+    def make_newest(self) -> None:
+        """Undo ``set_aside`` for a version that has been published."""
+        self.request_id = self.function.id
+        self.limits = _limits_of(self.function.spec)
 
     # --- who takes the next one ----------------------------------------------------------------
 
@@ -274,6 +295,8 @@ class Pool:
         call = entry.call
         if call.state is CallState.QUEUED:
             call.state = CallState.RUNNING
+        if not call.version:
+            call.begin_on(self.function.version)
 
     def claim(self, container: Container, entry: Input, token: int) -> None:
         """Somebody waits again for an attempt that was abandoned."""
@@ -284,6 +307,8 @@ class Pool:
         entry.container = container
         entry.token = token
         entry.call.state = CallState.RUNNING
+        if not entry.call.version:
+            entry.call.begin_on(entry.call.pool.function.version)
 
     def take_back(self, container: Container, token: int, now_us: int) -> Input | None:
         """Remove an input from its container, answered or not; the one behind it begins.
@@ -388,12 +413,8 @@ class Pool:
         return old is not None and old.ready > 0 and old.still_serves(call)
 
     def still_serves(self, call: Call) -> bool:
-        """Return whether this replaced version may run a call: a web request, or an earlier one."""
-        if call.method in call.pool.web_methods:
-            return call.method in self.web_methods
-        # A durable call may have been waiting in the store.
-        is_stored_earlier = call.is_durable and call.begun_us < self.replaced_us
-        return is_stored_earlier or call.origin in self.earlier_calls
+        """Return whether this replaced version may run a call, which must be a web request."""
+        return call.method in call.pool.web_methods and call.method in self.web_methods
 
     def launched(self, container: Container) -> None:
         """A container is being started."""

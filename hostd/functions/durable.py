@@ -98,6 +98,8 @@ class _Running:
     """The owner of the call."""
     parent: str = ""
     """The call whose code has spawned it."""
+    version: int = 0
+    """The version of its app on which its run has begun, if it has."""
     is_open: bool = False
     """The scheduler knows it."""
     positions: list[int] = field(default_factory=list)
@@ -201,6 +203,7 @@ class DurableCalls:
         last: bool = True,
         callback_url: str | None = None,
         owner: str | None = None,
+        version: int = 0,
     ) -> CallId:
         """Begin a call that runs to its end; returns when the store has it.
 
@@ -214,6 +217,7 @@ class DurableCalls:
             last: there will be no others.
             callback_url: is told of its end, in place of the function's own.
             owner: whose call it is; None: the app's, as for a schedule.
+            version: that of the run which spawns it, if the function is of the same app.
 
         Returns:
             The id of the call; another one's when the key was used before.
@@ -222,7 +226,7 @@ class DurableCalls:
             NotFoundError: no running app has this function.
             InvalidError: it streams values.
         """
-        function = self._scheduler.definition(function_id)
+        function = self._scheduler.definition(function_id, version)
         if function.spec.is_generator:
             raise InvalidError(
                 f"function {function.spec.name} streams values: it cannot be spawned",
@@ -239,7 +243,9 @@ class DurableCalls:
         )  # fmt: skip
         kind: Literal["unary", "map"] = "map" if is_map else "unary"
         owner = self._scheduler.app(function.app_id).owner if owner is None else owner
-        running = _Running(self, call_id, function_id, kind, user=owner, parent=parent or "")
+        running = _Running(
+            self, call_id, function_id, kind, user=owner, parent=parent or "", version=version
+        )
         if is_direct:
             self._running[call_id] = running
             lane.active += 1
@@ -249,7 +255,7 @@ class DurableCalls:
             NewCall(
                 call_id, function.app_id, function_id, function.spec.name,
                 kind, key, parent, Callback(url, tuple(function.spec.secrets)) if url else None,
-                owner,
+                owner, version,
             )
         )  # fmt: skip
         batch.inputs.append(NewInputs(call_id, 0, tuple(map(Payload, payloads)), last))
@@ -480,6 +486,8 @@ class DurableCalls:
                     stored_at_us=running.created_at_us,
                     owner=running.user,
                     spawned_by=running.parent,
+                    version=running.version,
+                    on_begun=partial(self._journal.note_version, running.id),
                 )
                 running.is_open = True
                 running.flow = self._scheduler.flow_of(running.id)
@@ -551,6 +559,7 @@ class DurableCalls:
             return
         running.created_at_us, running.user = row.created_at_us, row.owner
         running.parent = row.parent or ""
+        running.version = row.version
         if not await self._has_function(running, row):
             return
         room = OUTSTANDING_MAX - (len(running.positions) - running.answered)
@@ -629,13 +638,17 @@ class DurableCalls:
 
     async def _has_function(self, running: _Running, row: CallRow) -> bool:
         """Whether a call can run now; one whose app has gone for good ends."""
+        if running.is_open:
+            return True  # The scheduler ends a call whose function goes.
         try:
-            self._scheduler.definition(row.function_id)
+            self._scheduler.definition(row.function_id, row.version)
         except NotFoundError:
             # Apps of clients are in no table: these make them again when they are back.
             app = await self._store.apps.get(row.app_id)
             is_early = self._clock.monotonic_us() < self._clients_back_us
-            if is_early if app is None else app.state != "stopped":
+            # The code of a candidate may have spawned it, in a version that was never published.
+            if is_early if app is None else app.state != "stopped" and row.version <= app.version:
+                self._scheduler.versions.want(row.app_id, row.version)
                 asyncio.get_running_loop().call_later(RETRY_DELAY_S, self._want_more, running)
             else:
                 error = CancelledError(f"the app of function {row.function} has stopped")

@@ -96,7 +96,7 @@ class Engine:
     ) -> None:
         self._newest_version = newest_version
         self.clock = self._clock = clock
-        self._launcher = launcher
+        self.launcher = self._launcher = launcher
         self._timers = timers
         self._history = history
         self._logs = logs
@@ -121,9 +121,7 @@ class Engine:
             logs=logs,
             allocator=allocator,
         )
-        self.rollouts = Rollouts(
-            self.fleet, clock, timers, calls=self.answers.calls, pump=self.pump
-        )
+        self.rollouts = Rollouts(self.fleet, clock, timers, pump=self.pump)
         self._retries = RetryPlacement(clock, timers, pump=self.pump)
         self._probes = Probes(clock, timers, self.answers, send=self._send, pump=self.pump)
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
@@ -136,6 +134,7 @@ class Engine:
         self._deadlines = Deadlines(clock, timers, self.attempts, self._time_out)
         self.adoption = Adoption(
             launcher=launcher,
+            apps=self.apps,
             fleet=self.fleet,
             attempts=self.attempts,
             clock=clock,
@@ -263,7 +262,12 @@ class Engine:
 
     def pump(self, pool: Pool) -> None:
         """Give waiting inputs to containers that can take them; see to more containers."""
-        while pool.successor is not None:
+        while pool.is_closed:
+            # What its containers give back may belong to a run that stays on their version.
+            if (kept := self.apps.kept_for(pool)) is not None:
+                self.pump(kept)
+            if pool.successor is None:
+                break
             pool = pool.successor
         now_us = self._clock.monotonic_us()
         line = pool.line
@@ -873,8 +877,8 @@ class Engine:
 
     def abandon(self) -> None:
         """Leave all containers to the next scheduler, and hear nothing of them any more."""
-        for function_id in self.apps.pools:
-            self.fleet.allocator.withdraw(function_id)
+        for pool in self.apps.all_pools():
+            self.fleet.allocator.withdraw(pool.request_id)
         for ident in (*self.fleet.abandon(), *self.answers.calls, *self.apps.running):
             if self._logs is not None:
                 self._logs.end(ident)
@@ -884,7 +888,7 @@ class Engine:
         self.fleet.allocator.check()
         self.fleet.check()
         self.adoption.check()
-        for pool in self.apps.pools.values():
+        for pool in self.apps.all_pools():
             pool.check()
         for call in self.answers.calls.values():
             call.check()

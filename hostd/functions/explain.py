@@ -174,7 +174,7 @@ def why_open(call: Call, host: HostView) -> str:
     waited = span(max(host.now_us - call.begun_us - spent_us, 0))
     place = _place_in_line(call)
     in_line = f" ({ordinal(place)} in line)" if place else ""
-    if (waiting := host.waiting(call.pool.function.id)) is not None:
+    if (waiting := host.waiting(call.pool.request_id)) is not None:
         among = f"; {ordinal(place)} of its function's inputs" if place > 1 else ""
         in_line = f" ({ordinal(waiting.place)} in the queue{among})"
     why = why_pool_waits(call.pool, host) + _through_failed_starts(call, host)
@@ -207,7 +207,7 @@ def _why_running(call: Call, running: list[Input], host: HostView) -> str:
         return f"runs for {since} of at most {limit} in {container.id}"
     queued = len(call.inputs) - len(running)
     more = ""
-    if queued and (waiting := host.waiting(call.pool.function.id)) is not None:
+    if queued and (waiting := host.waiting(call.pool.request_id)) is not None:
         more = f". One more container is {ordinal(waiting.place)} in the queue: {waiting.reason}"
     elif queued and (lack := _what_hosts_lack(call.pool)):
         more = f". It gets no more containers, because {lack}"
@@ -246,7 +246,7 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
         return f"{pool.busy} containers are busy, and {lack}"
     if most is not None and pool.line.absent and not pool.missing(host.now_us):
         return f"of the {most} containers that max_containers allows, some are on a silent host"
-    if (waiting := host.waiting(pool.function.id)) is not None:
+    if (waiting := host.waiting(pool.request_id)) is not None:
         return waiting.reason
     if pool.stopping and not pool.ready:
         return f"{pool.stopping} containers must end before a new one may start"
@@ -353,7 +353,7 @@ def function(pool: Pool, host: HostView) -> Explanation:
     wanted = f"{pool.queued} inputs wait" if pool.queued else "no input waits"
     why = f": {why_pool_waits(pool, host)}" if pool.queued else ""
     lines = [f"pool    {_containers(pool)}"]
-    if (waiting := host.waiting(pool.function.id)) is not None:
+    if (waiting := host.waiting(pool.request_id)) is not None:
         lines.append(
             f"needs   a container, {ordinal(waiting.place)} in the queue: {waiting.reason}"
         )

@@ -106,6 +106,8 @@ class Fleet:
         self.containers: dict[ContainerId, Container] = {}
         """Of a gang its rank 0."""
         self.gangs = GangParts(launcher, allocator, events, clock, timers, logs)
+        self.secret_revisions: dict[str, str] = {}
+        """The current revision of each stored secret, by its id; see ``secret_changes``."""
         self.starting = 0
         self.started = 0
         self.on_followed: Callable[[Container], None] = lambda _: None
@@ -131,7 +133,7 @@ class Fleet:
 
     def scale_soon(self, pool: Pool) -> None:
         """Look at the pool's size: at once for its first container, else in a moment."""
-        if pool.containers or self.allocator.queue.get(pool.function.id) is not None:
+        if pool.containers or self.allocator.queue.get(pool.request_id) is not None:
             self._scale_later(pool, GATHER_S)
         else:
             self.scale(pool)
@@ -161,13 +163,13 @@ class Fleet:
         """Make the pool's request in the queue say what it lacks."""
         missing = self._missing(pool)
         if missing:
-            earlier = self.allocator.queue.get(pool.function.id)
+            earlier = self.allocator.queue.get(pool.request_id)
             at_us = self._clock.wall_us() if earlier is None else earlier.submitted_at_us
             request = requests.next_request(pool, missing, at_us=at_us)
             request = requests.for_callers(request, pool, self.allocator.ledger)
             self.allocator.submit(request, partial(self._granted, pool))
         else:
-            self.allocator.withdraw(pool.function.id)
+            self.allocator.withdraw(pool.request_id)
         if pool.queued and pool.containers and not pool.limits.single_use:
             self._scale_later(pool, RESCALE_S)
             self.allocator.reclaimable_changed()
@@ -191,7 +193,7 @@ class Fleet:
 
     def _granted(self, pool: Pool, start: Start) -> None:
         if not self._missing(pool):  # Its own containers were faster.
-            self.allocator.withdraw(pool.function.id)
+            self.allocator.withdraw(pool.request_id)
         elif any(each.host_id in pool.exhausted for each in start.placements):
             self._ask(pool)  # The earlier starts of this pass have filled that host.
         else:
@@ -262,7 +264,14 @@ class Fleet:
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
-        function = replace(pool.function, owner=start.request.owner, author=pool.owner, gang=gang)
+        known = self.secret_revisions
+        function = replace(
+            pool.function,
+            owner=start.request.owner,
+            author=pool.owner,
+            gang=gang,
+            secret_revisions=tuple((key, known[key]) for key in pool.secret_ids if key in known),
+        )
         if gang is not None:
             container.handle = Ranks(self.gangs, function).launch(start.request, placements)
         else:
@@ -470,7 +479,7 @@ class Fleet:
     def close_pool(self, pool: Pool, reason: str, *, spare: Collection[Container] = ()) -> None:
         """Start no more containers of this function and end those it has, except these."""
         pool.is_closed = True
-        self.allocator.withdraw(pool.function.id)
+        self.allocator.withdraw(pool.request_id)
         for timer in (pool.scale_timer, pool.idle_timer, pool.stuck_timer, pool.batch_timer):
             if timer is not None:
                 timer.cancel()

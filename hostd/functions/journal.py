@@ -68,6 +68,7 @@ class Batch:
         self.volume_writers: list[WriterChange] = []
         self.hosts: list[HostPatienceRow] = []
         """Attempts, fences, writers and hosts go into a second command."""
+        self.versions: list[tuple[CallId, int]] = []
         self.at_us = 0
         """Wall clock of the command: when its calls were created."""
         self.size = 0
@@ -94,6 +95,14 @@ class Journal:
         self._clock = clock
         self._batches: deque[Batch] = deque()
         self._filled = asyncio.Event()
+        self._versions: list[tuple[CallId, int]] = []
+
+    def note_version(self, call_id: CallId, version: int) -> None:
+        """Write the version on which a call has begun with the next command.
+
+        It needs no command of its own, because the call's first attempt or result brings one.
+        """
+        self._versions.append((call_id, version))
 
     def batch(self, payload_bytes: int = 0) -> Batch:
         """Where the next change belongs; the caller appends it there before it awaits anything."""
@@ -119,6 +128,7 @@ class Journal:
                 while self._batches:
                     # Taken out first: what happens from now on belongs to the next one.
                     batch = self._batches.popleft()
+                    batch.versions, self._versions = self._versions, []
                     await self._write(batch)
                 self._filled.clear()
         finally:
@@ -126,6 +136,7 @@ class Journal:
                 if each is not None and not each.written.done():
                     each.fail(ConnectionError("this host does not lead the cluster any more"))
             self._batches.clear()
+            self._versions.clear()
 
     async def _write(self, batch: Batch) -> None:
         while True:
@@ -159,6 +170,7 @@ class Journal:
                     at_us=batch.at_us,
                     attempts=attempts,
                     hosts=hosts,
+                    call_versions=tuple(batch.versions),
                     fences=tuple(batch.fences),
                     writers=tuple(batch.writers),
                     volume_writers=tuple(batch.volume_writers),
@@ -183,6 +195,7 @@ class Journal:
             inputs=tuple(inputs),
             results=tuple(results),
             endings=tuple(batch.endings),
+            versions=tuple(batch.versions),
         )
 
     async def stored(self, payload: Payload) -> Payload:

@@ -105,7 +105,7 @@ class Lookup:
             containers_started=engine.fleet.started,
             calls_open=len(engine.answers.calls),
             calls_done=engine.answers.calls_done,
-            inputs_queued=sum(map(attrgetter("line.count"), engine.apps.pools.values())),
+            inputs_queued=sum(map(attrgetter("line.count"), engine.apps.all_pools())),
             inputs_running=sum(bool(each.in_flight) for each in containers),
             inputs_done=engine.answers.inputs_done,
             retries=engine.answers.retries,

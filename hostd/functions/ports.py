@@ -158,6 +158,9 @@ class ContainerLauncher(Protocol):
     def gone(self, container_id: ContainerId) -> None:
         """A container has ended, or was left; once."""
 
+    def surviving_functions(self) -> Sequence[FunctionDefinition]:
+        """Return what each container runs that goes on without a scheduler."""
+
     def survivors_of(self, function_id: FunctionId) -> Sequence[Survivor]:
         """Those of this function."""
 

@@ -43,7 +43,7 @@ def _weights_of(spec: FunctionSpec) -> tuple[VolumeUse, ...]:
     return tuple(VolumeUse(each.volume_id, each.sub_path) for each in mounts)
 
 
-def request_of(
+def request_of(  # noqa: PLR0913 - all but one are keywords
     function: FunctionDefinition,
     *,
     name: str,
@@ -53,15 +53,16 @@ def request_of(
     tier: Tier = Tier.FIRST,
     copies: int = 1,
     exhausted: tuple[HostId, ...] = (),
+    request_id: str = "",
 ) -> AllocationRequest:
-    """The request for containers of a function; it has the function's id.
+    """The request for containers of a function; by default it has the function's id.
 
     ``owner`` is whose call it serves, and ``author`` is the owner of its app.
     """
     spec = function.spec
     named = hosts_named_by_author(function, owner, author)
     return AllocationRequest(
-        id=function.id,
+        id=request_id or function.id,
         kind="function",
         owner=owner,
         name=name,
@@ -106,6 +107,7 @@ def next_request(pool: Pool, copies: int, *, at_us: int) -> AllocationRequest:
         tier=Tier.NESTED if pool.line.nested else tier,
         copies=copies,
         exhausted=tuple(pool.exhausted),
+        request_id=pool.request_id,
     )
 
 
@@ -202,7 +204,7 @@ def reclaimable(
             stage, order = Stage.BORROWED, 0
         if pool not in holders:
             holders[pool] = Holder(
-                request_id=pool.function.id,
+                request_id=pool.request_id,
                 ready=pool.ready * pool.function.spec.size,
                 kept=pool.limits.min_containers * pool.function.spec.size,
                 next_input_at_us=_next_input_at_us(container),

@@ -70,7 +70,8 @@ class RetryPlacement:
         """Put the retries that may run in a container, which has room, at the front of the line."""
         if container.is_ready:
             for entry in reversed(list(self.waiting.get(container.pool.function.id, ()))):
-                if entry.failed_in != container.id:
+                is_its_version = entry.call.pool is container.pool or container.pool.is_closed
+                if is_its_version and entry.failed_in != container.id:
                     self._release(entry)
 
     def _give_up(self, entry: Input) -> None:

@@ -2,8 +2,8 @@
 
 A new version may need minutes to start, or never start. In a rolling deployment the old pool
 therefore becomes the *stand-in* of the new one: it starts no containers, and those that it has take
-web requests and the inputs of earlier calls from the new pool's line. Calls that are made after the
-deployment wait for the new version. The new pool asks for as many containers as the stand-in has.
+web requests from the new pool's line. Other calls wait for the new version, unless they belong to a
+run that has begun (``versions``). The new pool asks for as many containers as the stand-in has.
 
 A version that replaces containers is also *on trial*: it starts one container without waiting for
 an input, so that whoever has deployed it learns whether it starts.
@@ -11,17 +11,15 @@ an input, so that whoever has deployed it learns whether it starts.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from hostd.clock import Clock
 from hostd.functions import autoscaler
-from hostd.functions.calls import Call
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool, Trial
 from hostd.functions.failures import headline
 from hostd.functions.fleet import Fleet
-from hostd.ids import CallId
 from hostd.model.apps import FailedStart
 from hostd.scheduler.timers import Timers
 
@@ -41,14 +39,11 @@ class Rollouts:
         clock: Clock,
         timers: Timers,
         *,
-        calls: Mapping[CallId, Call],
         pump: Callable[[Pool], None],
     ) -> None:
-        """``calls`` always holds the open calls."""
         self._fleet = fleet
         self._clock = clock
         self._timers = timers
-        self._calls = calls
         self._pump = pump
 
     def retire(self, old: Pool, new: Pool | None, *, recreate: bool, reason: str) -> None:
@@ -60,11 +55,8 @@ class Rollouts:
             if new is not None:
                 new.accepts_stand_in = False
             return
-        old.replaced_us = self._clock.monotonic_us()
-        old.earlier_calls = frozenset(call.origin for call in self._calls_of(new))
         if old.trial is not Trial.NONE or any(each.ready or each.starting for each in pools):
-            new.trial = Trial.WANTED
-            self._timers.call_later(TRIAL_PLACE_WAIT_S, partial(self._give_up_trial, new))
+            self.put_on_trial(new)
         for pool in pools:
             if new.stand_in is None and self._is_of_use(pool, new):
                 self.appoint(pool, new)
@@ -73,6 +65,12 @@ class Rollouts:
                 pool.stuck_timer = None  # That has cancelled it, and it may be needed again.
             else:
                 self._close(pool, reason, recreate=False)
+
+    def put_on_trial(self, new: Pool) -> None:
+        """Let a version that replaces containers start one, unless it has done so already."""
+        if not new.ready and not new.limits.single_use:
+            new.trial = Trial.WANTED
+            self._timers.call_later(TRIAL_PLACE_WAIT_S, partial(self._give_up_trial, new))
 
     def appoint(self, old: Pool, new: Pool) -> None:
         """Make an old version the stand-in of the new one, for as long as it is of use."""
@@ -91,15 +89,9 @@ class Rollouts:
             for _ in range(min(old.ready + pool.ready - most, old.ready)):
                 self._end_one(old, REPLACED)
 
-    def _calls_of(self, pool: Pool) -> Iterable[Call]:
-        return (call for call in self._calls.values() if call.pool is pool)
-
     def _is_of_use(self, old: Pool, new: Pool) -> bool:
         """Return whether an old version has containers, and may get inputs for them."""
-        if not old.ready:
-            return False
-        has_endpoint = not old.web_methods.isdisjoint(new.web_methods)
-        return has_endpoint or any(map(old.still_serves, self._calls_of(new)))
+        return old.ready > 0 and not old.web_methods.isdisjoint(new.web_methods)
 
     def _give_up_trial(self, pool: Pool) -> None:
         if pool.trial is Trial.WANTED and not pool.starting and not pool.is_closed:
@@ -157,6 +149,11 @@ def rolling_out(pools: Iterable[Pool]) -> list[str]:
 def starting(pools: Iterable[Pool]) -> list[str]:
     """Return the functions that are on trial, and have neither started nor failed yet."""
     return sorted({pool.function.spec.name for pool in pools if pool.trial is Trial.WANTED})
+
+
+def waiting_for_gpus(pools: Iterable[Pool]) -> list[str]:
+    """Return the functions that need a GPU and have no container."""
+    return sorted({e.function.spec.name for e in pools if e.function.spec.gpu and not e.containers})
 
 
 def failed_starts(pools: Iterable[Pool]) -> list[FailedStart]:

@@ -9,7 +9,7 @@ containers, ``answers`` brings outcomes to callers, ``lookup`` answers questions
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Literal, cast
@@ -27,7 +27,8 @@ from hostd.errors import (
     PayloadTooLargeError,
     ResourceExhaustedError,
 )
-from hostd.functions import failures, tuning
+from hostd.functions import failures, secret_changes, tuning
+from hostd.functions.adoption import is_same
 from hostd.functions.apps import App
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call, InputPhase
@@ -38,8 +39,10 @@ from hostd.functions.engine import Engine
 from hostd.functions.lookup import ALL_CALLS, CallFilter, Lookup
 from hostd.functions.nesting import Parent
 from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWriter
+from hostd.functions.proofs import Proof
 from hostd.functions.replacing import replace_pools
-from hostd.functions.variants import Variants, renewed
+from hostd.functions.variants import Reference, Variants, renewed
+from hostd.functions.versions import Versions
 from hostd.functions.views import SchedulerStatistics, app_info
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId, made_at_us
 from hostd.log import get_logger
@@ -54,6 +57,7 @@ from hostd.model import (
     Explanation,
     FunctionDefinition,
     FunctionDetails,
+    FunctionInfo,
     FunctionStats,
 )
 from hostd.model.problems import AppProblem
@@ -115,6 +119,7 @@ class Scheduler:
         self._credit = Credit(self._engine, self._timers)
         self.endpoints = Endpoints(self._engine.apps)
         self._variants = Variants(self._engine)
+        self.versions = Versions(self._engine, self._engine.launcher, self._timers)
         self.job_containers: dict[ContainerId, tuple[FunctionDefinition, str]] = {}
         """Those of jobs whose code uses the API: what they count as, and their owners."""
         self._lookup = Lookup(self._engine, clock=self._clock, history=self._history)
@@ -135,6 +140,7 @@ class Scheduler:
         is_watched: bool = False,
         is_resumed: bool = False,
         owner: str = "",
+        version: int = 0,
     ) -> None:
         """Take an app and start the containers that its functions ask for from the beginning.
 
@@ -147,6 +153,7 @@ class Scheduler:
                 that nothing of their output is missed.
             is_resumed: an earlier scheduler accepted it; if its hosts are away now, its calls wait.
             owner: who runs or deployed it.
+            version: of a deployed app; its functions have the same.
 
         Raises:
             AlreadyExistsError: the app, or one of its functions.
@@ -166,6 +173,7 @@ class Scheduler:
             name=name,
             created_at_us=made_at_us(app_id, self._clock.wall_us()),
             pools=pools,
+            version=version,
             owner=owner,
         )
         if sink is not None:
@@ -179,7 +187,7 @@ class Scheduler:
 
     def _settle(self, app: App) -> None:
         """Take the app's containers that an earlier daemon left running."""
-        for pool in tuple(app.pools.values()):
+        for pool in app.open_pools:
             self._engine.adoption.settle(pool)
             if pool.idle:
                 self._engine.fleet.watch_idle(pool)
@@ -193,7 +201,7 @@ class Scheduler:
         for app in tuple(self._engine.apps.running.values()):
             self._settle(app)
         for app in tuple(self._engine.apps.stopped.values()):
-            for pool in app.pools.values():
+            for pool in app.open_pools:
                 self._engine.adoption.end(pool)
 
     def replace_app(
@@ -204,6 +212,7 @@ class Scheduler:
         recreate: bool,
         reason: str,
         owner: str | None = None,
+        version: int = 0,
     ) -> None:
         """Let a running app go on with these functions.
 
@@ -213,6 +222,7 @@ class Scheduler:
             recreate: end containers of the old version at once; what they run begins again.
             reason: why the old containers end.
             owner: who deployed the new version; None: the owner stays.
+            version: of a deployed app; its functions have the same.
 
         Raises:
             NotFoundError: the app does not run.
@@ -226,8 +236,96 @@ class Scheduler:
         definitions = list(functions)
         renewed(app.pools, definitions)
         app.owner = app.owner if owner is None else owner
-        pools = {each.id: Pool(each, app.name, self._clock, app.owner) for each in definitions}
-        replace_pools(self._engine, app, pools, recreate=recreate, reason=reason)
+        pools = self._take_proved(app, version, definitions)
+        for each in definitions:
+            if each.id not in pools:
+                pools[each.id] = Pool(each, app.name, self._clock, app.owner)
+        replace_pools(self._engine, app, pools, version, recreate=recreate, reason=reason)
+        self.versions.watch(app)
+        if app.is_tentative:
+            app.is_tentative = False
+            self._record(app)
+
+    def _take_proved(
+        self, app: App, version: int, functions: Sequence[FunctionDefinition]
+    ) -> dict[FunctionId, Pool]:
+        """End the candidate of a version that is published, and return its pools that go on."""
+        candidate, pools = app.others.get(version, {}), {}
+        for each in functions:
+            if (pool := candidate.get(each.id)) is not None and is_same(pool.function, each):
+                self._engine.fleet.allocator.withdraw(pool.request_id)
+                pool.make_newest()
+                pool.owner = app.owner
+                pools[each.id] = candidate.pop(each.id)
+        self.versions.remove(app, version, "its test start is over")
+        return pools
+
+    def add_version(
+        self, app_id: AppId, version: int, functions: Sequence[FunctionDefinition]
+    ) -> None:
+        """Bring back an earlier version of an app for its runs, if the app still lacks it."""
+        app = self._engine.apps.running.get(app_id)
+        if app is not None and app.lacks(version):
+            self.versions.add(app, version, functions)
+            self._settle(app)
+
+    @contextmanager
+    def candidate(
+        self,
+        name: str,
+        functions: Sequence[FunctionDefinition],
+        tested: Mapping[str, bool],
+        owner: str,
+    ) -> Iterator[list[Proof]]:
+        """Start functions of an unpublished version, which ends unless it is published meanwhile.
+
+        Args:
+            tested: the names of the functions to start, each with whether its import is enough.
+        """
+        self._refuse_when_draining()
+        engine, versions = self._engine, self.versions
+        app_id, version = functions[0].app_id, functions[0].version
+        if not self.has_app(app_id):
+            self.add_app(name, [], app_id, None, owner=owner)
+            engine.apps.running[app_id].is_tentative = True
+        app = engine.apps.running[app_id]
+        versions.add(app, version, functions)
+        try:
+            yield [
+                Proof(engine, app, each, is_import_only=tested[each.spec.name])
+                for each in functions
+                if each.spec.name in tested
+            ]
+        finally:
+            if engine is self._engine:  # Otherwise another host leads, and has the containers.
+                reason = f"version {version} of {name} was not published"
+                if app.is_tentative:
+                    self.stop_app(app_id, reason)
+                versions.remove(app, version, reason)
+
+    def why_waiting(self, request_id: str) -> str:
+        """Return why a request for containers waits in the queue, if it does."""
+        waiting = self._lookup.host().waiting(FunctionId(request_id))
+        return "" if waiting is None else waiting.reason
+
+    def note_secrets(self, revisions: Mapping[str, str]) -> list[Pool]:
+        """Replace the pools whose secrets have changed, and return the new ones."""
+        return secret_changes.note_revisions(self._engine, revisions)
+
+    def version_for(self, reference: str, caller: ContainerId | None) -> int:
+        """Return the version that a container's call of a function stays on, or 0 for any."""
+        if caller is None:
+            return 0
+        return self.versions.of_caller(caller, Reference.parse(reference).function_id)
+
+    def functions_seen_by(self, caller: ContainerId, app_id: str) -> list[FunctionInfo] | None:
+        """Return the functions of a container's own version of an app, unless it is the newest."""
+        container = self._engine.fleet.find(caller)
+        app = self._engine.apps.running.get(AppId(app_id))
+        if container is None or app is None or container.pool.function.app_id != app.id:
+            return None
+        version = container.pool.function.version
+        return app_info(app, version).functions if version in app.others else None
 
     def pools_of(self, app_id: AppId) -> list[Pool]:
         """Return the pools of an app's newest version, of which ``rollouts`` tells the progress."""
@@ -241,7 +339,8 @@ class Scheduler:
 
     def check_variant(self, function: FunctionDefinition) -> None:
         """Refuse a new call of a variant that no host or pool could run: NoCapacityError."""
-        if function.variant_of and not self._engine.apps.pools[function.id].containers:
+        pool = self._engine.apps.pools.get(function.id)
+        if function.variant_of and not (pool is not None and pool.containers):
             self._engine.fleet.check_possible(function)
 
     def tag_app(self, app_id: AppId, tags: dict[str, str]) -> None:
@@ -260,9 +359,9 @@ class Scheduler:
             or any(pool.queued or pool.running or pool.line.absent for pool in app.pools.values())
         )
 
-    def definition(self, function_id: FunctionId) -> FunctionDefinition:
+    def definition(self, function_id: FunctionId, version: int = 0) -> FunctionDefinition:
         """A function of a running app, by a reference (see ``variants``); NotFoundError."""
-        return self._variants.find(function_id)[0].function
+        return self._variants.find(function_id, version)[0].function
 
     def function_name(self, function_id: FunctionId) -> str:
         """``app.function``; empty when no running app has it."""
@@ -331,12 +430,13 @@ class Scheduler:
         """Of an app that runs or stopped lately and has functions; None: ask the store."""
         apps = self._engine.apps
         app = apps.running.get(app_id) or apps.stopped.get(app_id)
-        pool = next(iter(app.pools.values()), None) if app is not None else None
+        pool = next(iter(app.open_pools), None) if app is not None else None
         return None if pool is None else pool.function.environment
 
     def check_asked_in_container(self, reference: str, caller: ContainerId) -> None:
         """Refuse a reference that would give code in a container more rights; see ``variants``."""
-        self._variants.check_asked_in_container(reference, self.function_of(caller))
+        asking, version = self.function_of(caller), self.version_for(reference, caller)
+        self._variants.check_asked_in_container(reference, asking, version)
 
     def update_autoscaler(self, reference: str, update: AutoscalerUpdate) -> None:
         """Change how many containers a function has; NotFoundError, InvalidError."""
@@ -355,8 +455,14 @@ class Scheduler:
         return tuning.details(self._variants.find(reference)[0])
 
     def definitions(self) -> list[FunctionDefinition]:
-        """Every function of the apps that run now."""
-        return [pool.function for pool in self._engine.apps.pools.values()]
+        """Every function of the apps that run now, after those of their other versions in use."""
+        apps = self._engine.apps
+        others = [pool for app in apps.running.values() for pool in self.versions.in_use(app)]
+        return [pool.function for pool in (*others, *apps.pools.values())]
+
+    def startable(self) -> list[FunctionDefinition]:
+        """Return every function for which a container could be started, of whatever version."""
+        return [pool.function for pool in self._engine.apps.all_pools()]
 
     def detach(self, app_id: AppId, sink: AppSink) -> None:
         """Send nothing of an app to this sink any more."""
@@ -384,7 +490,7 @@ class Scheduler:
         if app is None:
             return
         self._end_calls(app, CancelledError(f"app {app.name} was stopped: {reason}"))
-        for pool in (*app.pools.values(), *app.retired):
+        for pool in (*app.open_pools, *app.retired):
             self._engine.fleet.close_pool(pool, f"app stopped: {reason}")
             self._engine.adoption.end(pool)
         self._engine.apps.stop(app, reason)
@@ -431,6 +537,8 @@ class Scheduler:
         owner: str | None = None,
         stored_at_us: int | None = None,
         spawned_by: str = "",
+        version: int = 0,
+        on_begun: Callable[[int], None] | None = None,
     ) -> None:
         """Begin a call; its inputs follow.
 
@@ -446,6 +554,8 @@ class Scheduler:
             owner: None: that of its parent, else of the function's app.
             stored_at_us: of a durable call, when it was created; None: it is not durable.
             spawned_by: the call whose code has spawned this durable call.
+            version: of a durable call, the version on which its run has begun.
+            on_begun: is told the version on which it begins, if it has none yet.
 
         Raises:
             NotFoundError: no running app has this function.
@@ -456,7 +566,10 @@ class Scheduler:
         """
         self._refuse_when_draining()
         engine = self._engine
-        pool, method = self._variants.find(function_id)
+        version = version or self.version_for(function_id, caller)
+        if origin and not version:
+            version = self.versions.of_resumed(origin, Reference.parse(function_id).function_id)
+        pool, method = self._variants.find(function_id, version)
         if call_id in engine.answers.calls or call_id in engine.answers.recent:
             raise AlreadyExistsError(f"call {call_id} exists already")
         _check_kind(pool, method, kind)
@@ -474,6 +587,7 @@ class Scheduler:
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
         call.origin, call.session = origin or call_id, session
+        call.version, call.on_begun = version, on_begun
         call.yielded_before, call.person = yielded, person
         call.floors = engine.floors_of(pool) if is_list else None
         if asked_from and pool.users.note(
@@ -701,7 +815,7 @@ class Scheduler:
         engine = self._engine
         for app in list(engine.apps.running.values()):
             self._end_calls(app, error)
-            for pool in (*app.pools.values(), *app.retired):
+            for pool in (*app.open_pools, *app.retired):
                 engine.fleet.close_pool(pool, "hostd stops")
             engine.apps.stop(app, "hostd stops")
         if not await self._wait_empty():

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from binascii import Error as Base64Error
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 import msgspec
@@ -111,8 +112,10 @@ class Variants:
         self._known: dict[str, FunctionId] = {}
         """Variants by their reference without the method."""
 
-    def find(self, reference: str) -> tuple[Pool, str]:
+    def find(self, reference: str, version: int = 0) -> tuple[Pool, str]:
         """The pool and the method; empty for functions that are no classes.
+
+        ``version`` is that of a deployed app, and 0 means the newest.
 
         Raises:
             NotFoundError: no running app has the function.
@@ -120,10 +123,10 @@ class Variants:
             ResourceExhaustedError: VARIANTS_MAX have work.
         """
         pool = self._engine.apps.pools.get(FunctionId(reference))
-        if pool is not None:
+        if pool is not None and version in (0, pool.function.version):
             return pool, ""
         whole, _, method = reference.partition(":")
-        pools = self._engine.apps.pools
+        pools = self._pools_of(Reference.parse(reference).function_id, version)
         pool = pools.get(self._known.get(whole, FunctionId(whole)))
         if pool is not None:
             return pool, method
@@ -135,7 +138,20 @@ class Variants:
             )
         return self._add(whole, variant_of(base.function, parts.difference)), method
 
-    def check_asked_in_container(self, reference: str, asking: FunctionDefinition) -> None:
+    def _pools_of(self, function_id: FunctionId, version: int) -> Mapping[FunctionId, Pool]:
+        """Return the pools among which a function has that of a version, if it has one."""
+        apps = self._engine.apps
+        newest = apps.pools.get(function_id)
+        if not version or (newest is not None and newest.function.version == version):
+            return apps.pools
+        if newest is not None:
+            return apps.running[newest.function.app_id].others.get(version, {})
+        versions = (app.others.get(version, {}) for app in apps.running.values())
+        return next((pools for pools in versions if function_id in pools), {})
+
+    def check_asked_in_container(
+        self, reference: str, asking: FunctionDefinition, version: int
+    ) -> None:
         """Refuse options by which code in a container would get more rights than were deployed.
 
         What another app's function finds in its environment and files can make it run other code.
@@ -146,7 +162,7 @@ class Variants:
             InvalidError: see ``variant_of``.
         """
         parts = Reference.parse(reference)
-        base = self._engine.apps.pools.get(parts.function_id)
+        base = self._pools_of(parts.function_id, version).get(parts.function_id)
         if base is None:
             return
         if asking.environment != base.function.environment:
@@ -176,7 +192,11 @@ class Variants:
             self._make_room()
         app = apps.running[function.app_id]
         pool = Pool(function, app.name, self._engine.clock, app.owner)
-        app.pools[function.id] = apps.pools[function.id] = pool
+        if function.version in app.others:
+            app.others[function.version][function.id] = pool
+            pool.set_aside()
+        else:
+            app.pools[function.id] = apps.pools[function.id] = pool
         self._known[whole] = function.id
         self._engine.adoption.settle(pool)
         return pool
@@ -185,11 +205,16 @@ class Variants:
         """Forget variants that have no work and no containers."""
         apps = self._engine.apps
         in_use = {call.pool.function.id for call in self._engine.answers.calls.values()}
+        in_use.update(pool.function.id for pool in apps.all_pools() if pool.containers)
+        others = [pools for app in apps.running.values() for pools in app.others.values()]
         for whole, function_id in list(self._known.items()):
-            pool = apps.pools.get(function_id)
-            if pool is not None and (pool.containers or function_id in in_use):
+            if function_id in in_use:
                 continue
             del self._known[whole]
+            for pools in others:
+                if (idle := pools.pop(function_id, None)) is not None:
+                    self._engine.fleet.close_pool(idle, "not used")
+            pool = apps.pools.get(function_id)
             if pool is not None:
                 self._engine.fleet.close_pool(pool, "not used")
                 del apps.pools[function_id]

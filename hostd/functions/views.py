@@ -32,12 +32,13 @@ class SchedulerStatistics:
     bytes_held: int
 
 
-def app_info(app: App) -> AppInfo:
-    """An app as the API shows it."""
+def app_info(app: App, version: int = 0) -> AppInfo:
+    """An app as the API shows it, with the functions of a version beside the newest if named."""
     variants: dict[FunctionId, list[Pool]] = {}
-    for pool in app.pools.values():
-        if pool.function.variant_of is not None:
-            variants.setdefault(pool.function.variant_of, []).append(pool)
+    pools = app.others.get(version, app.pools)
+    for pool in app.open_pools:
+        if pools.get(pool.function.base_id) is not pool:
+            variants.setdefault(pool.function.base_id, []).append(pool)
     return AppInfo(
         id=app.id,
         name=app.name,
@@ -45,13 +46,13 @@ def app_info(app: App) -> AppInfo:
         created_at_us=app.created_at_us,
         functions=[
             _function_info(pool, variants.get(pool.function.id, []))
-            for pool in app.pools.values()
+            for pool in pools.values()
             if pool.function.variant_of is None
         ],
         reason=app.reason,
         tags=app.tags,
         owner=app.owner,
-        environment=next((pool.function.environment for pool in app.pools.values()), None),
+        environment=next((pool.function.environment for pool in app.open_pools), None),
     )
 
 
@@ -92,6 +93,7 @@ def container_info(container: Container) -> ContainerInfo:
         cpu_s=usage.cpu_s if usage is not None else None,
         call_id=head.call.id if head is not None else None,
         reason=container.allocation.reason,
+        version=pool.function.version or None,
         owner=head.call.owner if head is not None else pool.owner,
     )
 
@@ -136,5 +138,6 @@ def call_info(call: Call, *, why: str) -> CallInfo:
         why=why,
         origin=call.origin if call.origin != call.id else "",
         owner=call.owner,
+        version=call.version or None,
         is_request=call.method in call.pool.web_methods,
     )

@@ -233,6 +233,8 @@ class DeployRequest(AppRequest, frozen=True, kw_only=True):
     """Of the repository that it came from."""
     strategy: Literal["rolling", "recreate"] = "rolling"
     """What runs in the old version ends there, or is interrupted and begins again in the new."""
+    wait_s: Annotated[float, Meta(ge=0, le=86_400)] | None = None
+    """How long to wait for the test start of its schedules and endpoints; 0 makes no test."""
 
 
 class RollbackRequest(Record, frozen=True, kw_only=True):
@@ -339,7 +341,13 @@ class Deployment(Reply, frozen=True, kw_only=True):
     """The functions whose previous version answers until this one is ready."""
     starting: list[str] = []
     """The functions whose containers this version replaces, until it has started or failed."""
+    waiting_for_gpus: list[str] = []
+    """The functions that need a GPU and have no container."""
     failed_starts: list[FailedStart] = []
+    only_imported: list[str] = []
+    """The scheduled functions and endpoints of which this deployment has only tested the import."""
+    untested: list[str] = []
+    """Those whose test start has got no place in a rollback, or could not do without a GPU."""
 
 
 class FunctionVariant(Record, frozen=True, kw_only=True):
@@ -398,6 +406,10 @@ class FunctionDefinition:
     """Set for one container of a clustered function."""
     is_deployed: bool = field(default=False, compare=False)
     """Its app is deployed, so a later version may mend it."""
+    version: int = field(default=0, compare=False)
+    """The version of its app, if that is deployed."""
+    secret_revisions: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    """Set for one container: the id and the revision of each stored secret at its start."""
 
     @property
     def base_id(self) -> FunctionId:

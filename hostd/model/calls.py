@@ -94,6 +94,8 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     """When ``error`` happened. A map may go on long after that."""
     failed_input: int | None = None
     """The input that has failed with ``error``."""
+    version: int | None = None
+    """The version of its deployed app on which it runs, once it has begun."""
 
 
 class CallbackInfo(Reply, frozen=True, kw_only=True):

@@ -40,6 +40,8 @@ class ContainerInfo(Reply, frozen=True, kw_only=True):
     reason: str = ""
     owner: str = ""
     """Of that call, else of its app."""
+    version: int | None = None
+    """The version of its app, if that is deployed."""
     gang_id: str | msgspec.UnsetType = msgspec.UNSET
     rank: int | msgspec.UnsetType = msgspec.UNSET
     """Both of a rank of a gang."""

@@ -71,6 +71,8 @@ def load(request, found):
         raw = getattr(found, "_hostd_raw", found)
     except BaseException as error:  # an import that Image.imports() let pass is due now
         raise _import_error(request, error) from error
+    if environ.get(b"HOSTD_IMPORT_ONLY") == b"1":
+        return lambda: None  # A deployment tests the import, and sends no input.
     if "web" in getattr(raw, "_hostd_notes", ()):
         raw = _web_driver(request, raw)
     if not callable(raw):

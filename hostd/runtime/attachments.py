@@ -13,7 +13,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -27,6 +27,7 @@ from hostd.errors import (
     InvalidError,
     NotFoundError,
     PermissionDeniedError,
+    TimeoutError,
 )
 from hostd.fs.garbage import Needed
 from hostd.fs.ownership import Owner
@@ -65,6 +66,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 LOOK_EVERY_S = 1.0
+SECRETS_WAIT_S = 5.0
+"""After so long without a majority, a container starts with the values that its host has."""
 DRAFTS_AT_ONCE = 3
 """One large commit must not hold up the others, nor many take all of the loop's threads."""
 NOTES = "notes/mounts"
@@ -400,6 +403,12 @@ class Attachments:
         volumes = [mount.volume_id for mount in mounts if isinstance(mount, VolumeMount)]
         if len(set(volumes)) < len(volumes):
             raise InvalidError("a volume is mounted twice in one container")
+        of_buckets = (each.secret for each in mounts if isinstance(each, BucketMount))
+        is_stored = any(each and not each.startswith(PREFIX) for each in (*secrets, *of_buckets))
+        if is_stored and self._ask_leader is None:
+            # This host may not have heard yet of values that another one has just acknowledged.
+            with suppress(TimeoutError):
+                await self._store.barrier(timeout_s=SECRETS_WAIT_S)
         env: dict[str, str] = {}
         for secret in secrets:
             env |= await self.variables(secret)

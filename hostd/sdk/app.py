@@ -423,12 +423,15 @@ class App(Shareable):
         tag: str = "",
         client: Client | None = None,
         strategy: Literal["rolling", "recreate"] = "rolling",
+        wait: float | None = None,
         observer: Observer | None = None,
     ) -> Steps[App]:
         """Publish the app: its functions stay callable by name until it is stopped.
 
-        A version that runs already is not published again. With ``rolling``, inputs that run end in
-        the old version; with ``recreate`` they are interrupted and begin again in the new one.
+        Changed scheduled functions and endpoints are started first, and nothing is published if one
+        fails. ``wait`` limits the seconds for that test, and 0 leaves it out. A version that runs
+        already is not published again. With ``rolling``, calls that have begun end in the old
+        version; with ``recreate`` they are interrupted and begin again in the new one.
         """
         if strategy not in ("rolling", "recreate"):
             raise InvalidError(f"strategy is {strategy!r:.80}, expected rolling or recreate")
@@ -443,6 +446,7 @@ class App(Shareable):
             tag=tag,
             client=client,
             strategy=strategy,
+            wait_s=wait,
             observer=observer,
         )
         self.client = client

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.app import App
-from hostd.sdk.asking import ask
+from hostd.sdk.asking import ask, ask_steps
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of, is_local
 from hostd.sdk.deployed import find_deployment
@@ -37,6 +37,7 @@ def deploy(
     client: Client | None,
     strategy: str,
     observer: Observer | None,
+    wait_s: float | None = None,
 ) -> Steps[dict[str, Any]]:
     """Publish an app; the Deployment record.
 
@@ -70,8 +71,10 @@ def deploy(
             "tags": app.tags,
             "commit_info": commit_info(),
             "strategy": strategy,
+            "wait_s": wait_s,
         }
-        deployment: dict[str, Any] = ask(own, "POST", "/api/v1/deployments", request)
+        path = "/api/v1/deployments"
+        deployment: dict[str, Any] = yield from ask_steps(own, "POST", path, request)
         return deployment
     finally:
         if client is None:

@@ -164,6 +164,9 @@ class Published:
     is_changed: bool
     """False: this definition runs already, nothing was written."""
     functions: dict[str, FunctionId]
+    only_imported: tuple[str, ...] = ()
+    untested: tuple[str, ...] = ()
+    """The leader adds these two afterwards, for the fields of ``Deployment``."""
 
 
 def _create_environment(db: sqlite3.Connection, _index: int, command: CreateEnvironment) -> object:
@@ -298,9 +301,12 @@ def _add_version(db: sqlite3.Connection, app_id: str, command: PublishApp) -> in
     )
     db.execute("UPDATE apps SET version = ? WHERE id = ?", (version, app_id))
     db.execute(
-        "DELETE FROM app_versions WHERE app_id = ? AND version <= ?",
+        "DELETE FROM app_versions WHERE app_id = ?1 AND version <= ?2"
+        " AND version NOT IN (SELECT version FROM calls WHERE app_id = ?1 AND ended_at_us = 0)",
         (app_id, version - VERSIONS_KEPT),
     )
+    if command.strategy == "recreate":
+        db.execute("UPDATE calls SET version = 0 WHERE app_id = ? AND ended_at_us = 0", (app_id,))
     db.executemany(
         "INSERT OR IGNORE INTO functions (id, app_id, name) VALUES (?, ?, ?)",
         [

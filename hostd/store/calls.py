@@ -22,7 +22,7 @@ from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
-from hostd.store.work.attempts import expire_attempts
+from hostd.store.work.attempts import expire_attempts, record_call_versions
 from hostd.store.work.call_retries import expire_arguments, keep_arguments
 
 INLINE_BYTES_MAX = 256 * 1024
@@ -47,7 +47,8 @@ CREATE TABLE calls (
     failed         INTEGER NOT NULL,     -- how many of these are failures
     ended_at_us    INTEGER NOT NULL,     -- 0: it is open
     problem        TEXT,                 -- JSON; why it ended before its inputs were answered
-    is_expired     INTEGER NOT NULL      -- 1: the results were deleted, only this row is left
+    is_expired     INTEGER NOT NULL,     -- 1: the results were deleted, only this row is left
+    version        INTEGER NOT NULL DEFAULT 0  -- of the app, on which its run has begun; 0: none
 ) STRICT;
 CREATE INDEX calls_open ON calls (function_id, number) WHERE ended_at_us = 0;
 CREATE INDEX calls_ended ON calls (ended_at_us) WHERE ended_at_us > 0;
@@ -87,6 +88,8 @@ class NewCall(msgspec.Struct, frozen=True, array_like=True):
     parent: str | None = None
     callback: Callback | None = None
     owner: str = ""
+    version: int = 0
+    """That of the run which spawns it in the same app."""
 
 
 class NewInputs(msgspec.Struct, frozen=True, array_like=True):
@@ -122,6 +125,8 @@ class ChangeCalls(Change, frozen=True, kw_only=True):
     inputs: tuple[NewInputs, ...] = ()
     results: tuple[Result, ...] = ()
     endings: tuple[Ending, ...] = ()
+    versions: tuple[tuple[CallId, int], ...] = ()
+    """Calls that have begun, each with the version of its app."""
 
 
 class ExpireCalls(Change, frozen=True, kw_only=True):
@@ -169,6 +174,7 @@ def _change_calls(
         " WHERE id = ?4",
         [(*counts, command.at_us, call_id) for call_id, counts in answered.items()],
     )
+    record_call_versions(db, command.versions)
     for ending in command.endings:
         _end_call(db, ending, command.at_us)
     return same
@@ -201,8 +207,8 @@ def _open_call(
     key = _stored_key(db, call)
     written = db.execute(
         "INSERT INTO calls (id, app_id, function_id, function, kind, key, parent, created_at_us,"
-        " inputs, is_last, answered, failed, ended_at_us, is_expired)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0, 0, 0) ON CONFLICT DO NOTHING",
+        " inputs, is_last, answered, failed, ended_at_us, is_expired, version)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0, 0, 0, ?) ON CONFLICT DO NOTHING",
         (
             call.id,
             call.app_id,
@@ -214,6 +220,7 @@ def _open_call(
             at_us,
             len(first.payloads) if first else 0,
             int(first.last) if first else 0,
+            call.version,
         ),
     )
     if written.rowcount == 0:
@@ -306,7 +313,7 @@ DOMAIN = Domain(tables=TABLES, commands={ChangeCalls: _change_calls, ExpireCalls
 
 _CALLS = f"""
 SELECT number, id, app_id, function_id, function, kind, parent, created_at_us, inputs, answered,
-       failed, ended_at_us, is_last, is_expired, problem, {OWNER}
+       failed, ended_at_us, is_last, is_expired, problem, {OWNER}, version
 FROM calls
 """  # noqa: S608 - a constant
 
@@ -331,6 +338,7 @@ class CallRow:
     is_expired: bool
     problem: dict[str, Any] | None
     owner: str
+    version: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -345,7 +353,7 @@ class ResultRow:
 
 def _call_row(row: Sequence[Any]) -> CallRow:
     problem = None if row[14] is None else msgspec.json.decode(row[14])
-    values: list[Any] = [*row[:12], bool(row[12]), bool(row[13]), problem, row[15]]
+    values: list[Any] = [*row[:12], bool(row[12]), bool(row[13]), problem, *row[15:]]
     return CallRow(*values)
 
 

@@ -123,6 +123,11 @@ class Secrets:
         where = "WHERE ?1 IS NULL OR o.environment = ?1 ORDER BY o.environment, o.name"
         return await self._rows(where, environment)
 
+    async def revisions(self) -> dict[str, str]:
+        """Return the revision of each secret by its id."""
+        rows = await self._reader.rows("SELECT secret_id, revision FROM secrets")
+        return {row[0]: row[1] for row in rows}
+
     async def _rows(self, where: str, *parameters: str | None) -> list[SecretRow]:
         found = []
         for row in await self._reader.rows(_SELECT + where, parameters):

@@ -42,6 +42,7 @@ export default function Call({ id }) {
         ["Id", html`<code>${call.id}</code>`], ["Function", html`<a href=${`/apps/${call.app_id}/${call.function.split(".")[0]}`}>${[app?.name, call.function].filter(Boolean).join(".")}</a>`], ["Begun", html`<${Ago} at=${call.created_at_us} />`],
         ["Owner", call.owner], ["Shared with", sharedWith(sharing)], ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
         ["Container", call.container_id && html`<a href=${`/containers/${call.container_id}`}>${{ cold: "a new one", warm: "one that was warm" }[/** @type {"cold" | "warm"} */ (call.start)] ?? "open"}</a>`],
+        ["Version", call.version ? String(call.version) : null],
         ["Called by", call.parent && html`<a href=${`/calls/${call.parent.split(":")[0]}`}>another call</a>`],
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],

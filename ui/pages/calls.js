@@ -26,6 +26,7 @@ const COLUMNS = [
   { name: "Id", wide: true, grow: true, by: (/** @type {any} */ call) => call.id, of: (/** @type {any} */ call) => html`<span class="mono">${call.id}</span>` },
   OWNER,
   { name: "State", by: (/** @type {any} */ call) => call.state, of: (/** @type {any} */ call) => html`<${State} state=${call.state} />` },
+  { name: "Version", wide: true, right: true, by: (/** @type {any} */ call) => call.version ?? 0, of: (/** @type {any} */ call) => String(call.version ?? "–") },
   { name: "Start", wide: true, by: (/** @type {any} */ call) => call.start ?? "", of: (/** @type {any} */ call) => call.start ?? "–" },
   { name: "Inputs", right: true, by: (/** @type {any} */ call) => call.inputs_total, of: (/** @type {any} */ call) => (call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total}` : "1") },
   { name: "Waited", wide: true, right: true, by: (/** @type {any} */ call) => call.phases_us.queue ?? 0, of: (/** @type {any} */ call) => duration(call.phases_us.queue) },

@@ -149,7 +149,8 @@ def check_callee(
     """Refuse to call a function of an app that is not shared, or of another user's job."""
     if is_admin(request):
         return
-    function = dispatcher.definition(Reference.parse(reference).function_id)
+    version = dispatcher.version_for(reference, caller_of(request))
+    function = dispatcher.definition(Reference.parse(reference).function_id, version)
     check_function(dispatcher, request, function, "see")
     if function.spec.module == JOB_MODULE or function.app_id not in deployments.running_versions:
         owner = dispatcher.owner_of_app(function.app_id) or ""
@@ -180,7 +181,9 @@ async def check_variant(request: web.Request, reference: str) -> None:
     if not parts.difference or is_admin(request):
         return
     dispatcher = auth_parts(request).dispatcher
-    base = dispatcher.definition(parts.function_id)
+    base = dispatcher.definition(
+        parts.function_id, dispatcher.version_for(reference, caller_of(request))
+    )
     spec = variant_of(base, parts.difference).spec
     names = ("env", "secrets", "mounts", "callback_url")
     if all(getattr(spec, name) == getattr(base.spec, name) for name in names):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import Owner
+from hostd.api.auth.admission import Owner, caller_of
 from hostd.api.auth.border import own_app
 from hostd.api.auth.ownership import may_access
 from hostd.api.auth.redaction import app_for
@@ -47,7 +47,7 @@ async def list_apps(apps: Apps, request: web.Request) -> list[AppInfo]:
 async def show_app(store: Store, apps: Apps, request: web.Request, ref: str) -> AppInfo:
     """Show an app."""
     try:
-        return app_for(request, await apps.find_app(ref))
+        return app_for(request, await apps.find_app(ref, caller_of(request)))
     except NotFoundError:
         if (job := await job_of_app(store, ref)) is None:
             raise

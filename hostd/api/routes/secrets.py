@@ -12,6 +12,7 @@ from hostd.api.auth.ownership import access_to, may_use
 from hostd.api.route import reply, route
 from hostd.control.access import things
 from hostd.control.access.sharing import Sharing
+from hostd.control.apps.deployments import Deployments
 from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.secrets import Secrets, checked
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
@@ -58,6 +59,7 @@ async def put_secret(
     store: Store,
     sharing: Sharing,
     secret_store: Secrets,
+    deployments: Deployments,
     request: web.Request,
     request_id: RequestId,
     wanted: SecretPut,
@@ -71,6 +73,7 @@ async def put_secret(
     secret = things.of_object(row)
     if wanted.is_shared and not rule.allows(store, secret, LAB, "read"):
         await sharing.change(secret, SharingChange(access="read"), owner_of(request))
+    await deployments.roll_out_secrets()
     return await _show(store, request, secret_id)
 
 

@@ -439,6 +439,7 @@ class ClientStream:
                     payloads,
                     call_id=call_id,
                     key=header.key,
+                    version=self._dispatcher.version_for(header.function, self._caller),
                     parent=header.parent,
                     owner=self._owner_now(header.parent),
                     is_map=header.is_map,

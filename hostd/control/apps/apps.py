@@ -14,7 +14,7 @@ from hostd.errors import ConflictError, NotFoundError
 from hostd.functions import Scheduler
 from hostd.functions.apps import APPS_STOPPED_MAX
 from hostd.functions.lookup import PREFIX_CHARS_MIN
-from hostd.ids import AppId, FunctionId, new_id
+from hostd.ids import AppId, ContainerId, FunctionId, new_id
 from hostd.model import AppInfo, ClientAppRequest
 from hostd.peer import Cluster
 from hostd.runtime.attachments import Attachments
@@ -51,10 +51,16 @@ class Apps:
         """An app with its environment and version, if it has them."""
         return _with_row(info, await self.store.apps.get(info.id))
 
-    async def find_app(self, ref: str) -> AppInfo:
-        """An app by id or unique prefix; NotFoundError, ConflictError."""
+    async def find_app(self, ref: str, caller: ContainerId | None = None) -> AppInfo:
+        """An app by id or unique prefix; NotFoundError, ConflictError.
+
+        A container of the app that asks gets the functions of its own version.
+        """
         try:
-            return await self.describe(self.dispatcher.app(AppId(ref)))
+            info = self.dispatcher.app(AppId(ref))
+            if caller and (functions := self.dispatcher.functions_seen_by(caller, info.id)):
+                info = msgspec.structs.replace(info, functions=functions)
+            return await self.describe(info)
         except NotFoundError:
             if len(ref) < PREFIX_CHARS_MIN or (past := await self.history.app(ref)) is None:
                 raise

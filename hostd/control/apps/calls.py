@@ -192,6 +192,7 @@ def stored_info(row: CallRow) -> CallInfo:
         parent=row.parent or "",
         error=row.problem,
         owner=row.owner,
+        version=row.version or None,
         why="" if row.ended_at_us else "it waits in the store for its turn",
     )
 

@@ -9,10 +9,16 @@ from hostd.clock import Clock
 from hostd.control.objects.object_names import check_not_in_lab, no_object, secret_to_write
 from hostd.control.objects.objects import PREFIXES
 from hostd.control.objects.repeats import repeatable
-from hostd.errors import AlreadyExistsError, ConflictError, InvalidError, PayloadTooLargeError
+from hostd.errors import (
+    AlreadyExistsError,
+    ConflictError,
+    Error,
+    InvalidError,
+    PayloadTooLargeError,
+)
 from hostd.ids import new_id
 from hostd.model import SecretPut
-from hostd.store import Sealer, Store, WriteSecret
+from hostd.store import Sealer, SecretRow, Store, WriteSecret
 
 VALUES_BYTES_MAX = 128 * 1024
 """Of one secret: what the kernel passes to a program in one variable (MAX_ARG_STRLEN)."""
@@ -49,6 +55,12 @@ class Secrets:
                 return await self._write(request_id, wanted, owner)
         return await self._write(request_id, wanted, owner)
 
+    def _holds(self, row: SecretRow, env: dict[str, str]) -> bool:
+        try:
+            return self.sealer.open(row.sealed) == env
+        except Error:  # A secret that this lab's key does not open must still be replaceable.
+            return False
+
     async def _write(self, request_id: str, wanted: SecretPut, owner: str) -> str:
         store = self.store
         known = await secret_to_write(store, wanted, owner)
@@ -70,6 +82,8 @@ class Secrets:
         if wanted.is_shared:
             own_id = known.id if known else ""
             await check_not_in_lab(store, "secret", name, wanted.environment, own_id)
+        # A new revision replaces containers, and a script may write the same values every day.
+        is_same = row is not None and self._holds(row, env)
         command = WriteSecret(
             at_us=self.clock.wall_us(),
             id=known.id if known else new_id(PREFIXES["secret"]),
@@ -77,7 +91,7 @@ class Secrets:
             name=name,
             keys=tuple(sorted(env)),
             sealed=self.sealer.seal(env),
-            revision=new_id("rv"),
+            revision=row.revision if row and is_same else new_id("rv"),
             must_be_new=row is None,
             based_on=row.revision if row and wanted.mode == "update" else None,
             owner=owner,

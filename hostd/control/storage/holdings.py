@@ -89,7 +89,7 @@ class AppRoots:
 
     async def needed(self) -> Needed:
         """Layers and code of their functions."""
-        functions = self._scheduler.definitions()
+        functions = self._scheduler.startable()
         return Needed(
             images=frozenset(image for each in functions for image in each.layers),
             blobs=frozenset(each.serialized for each in functions if each.serialized is not None),

@@ -34,6 +34,7 @@ UPDATE job_attempts SET system_s = (
 DROP TRIGGER system_time_goes_with_attempt;
 DROP TABLE system_times;
 """
+_ADD_CALL_VERSIONS: Final = "ALTER TABLE calls ADD COLUMN version INTEGER NOT NULL DEFAULT 0"
 _DROP_MISSED_COMMITS: Final = """
 DROP TRIGGER missed_commits_go_with_attempt;
 DROP TABLE missed_commits;
@@ -105,6 +106,7 @@ def migrate(db: sqlite3.Connection) -> None:
     run_script(db, _EXTEND_META)
     run_script(db, _FOLD_SYSTEM_TIMES)
     run_script(db, _DROP_MISSED_COMMITS)
+    db.execute(_ADD_CALL_VERSIONS)
     job_calls.migrate(db)
     members.migrate(db)
     db.execute(_RECORD_CANCELLATIONS)

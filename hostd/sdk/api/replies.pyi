@@ -223,6 +223,7 @@ class CallDetails(TypedDict):
     is_request: bool
     failed_at_us: int | None
     failed_input: int | None
+    version: int | None
     callback: CallbackInfo | None
     attempts: list[AttemptInfo]
 
@@ -250,6 +251,7 @@ class CallInfo(TypedDict):
     is_request: bool
     failed_at_us: int | None
     failed_input: int | None
+    version: int | None
 
 class CallInputs(TypedDict):
     id: str
@@ -350,6 +352,7 @@ class ContainerInfo(TypedDict):
     call_id: str | None
     reason: str
     owner: str
+    version: int | None
     gang_id: NotRequired[str]
     rank: NotRequired[int]
     page: NotRequired[str]
@@ -418,7 +421,10 @@ class Deployment(TypedDict):
     is_changed: bool
     rolling_out: list[str]
     starting: list[str]
+    waiting_for_gpus: list[str]
     failed_starts: list[FailedStart]
+    only_imported: list[str]
+    untested: list[str]
 
 class DictEntry(TypedDict):
     key: str

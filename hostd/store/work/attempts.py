@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from hostd.ids import ContainerId, HostId
+from hostd.ids import CallId, ContainerId, HostId
 from hostd.model.calls import AttemptOutcome
 from hostd.store.change import Change, Domain
 from hostd.store.files.fences import Fence, Writer, record_fences, record_writers
@@ -88,6 +88,8 @@ class RecordAttempts(Change, frozen=True, kw_only=True):
     fences: tuple[Fence, ...] = ()
     writers: tuple[Writer, ...] = ()
     volume_writers: tuple[WriterChange, ...] = ()
+    call_versions: tuple[tuple[CallId, int], ...] = ()
+    """Durable calls that have begun, each with the version of its app."""
 
 
 class EndAttempts(Change, frozen=True, kw_only=True):
@@ -106,7 +108,13 @@ SET ended_at_us = excluded.ended_at_us, outcome = excluded.outcome, reason = exc
 """  # noqa: S608 - constants
 
 
+def record_call_versions(db: sqlite3.Connection, versions: Iterable[tuple[CallId, int]]) -> None:
+    """Note on which version of its app each of these durable calls has begun."""
+    db.executemany("UPDATE calls SET version = ?2 WHERE id = ?1", versions)
+
+
 def _record(db: sqlite3.Connection, _index: int, command: RecordAttempts) -> None:
+    record_call_versions(db, command.call_versions)
     record_fences(db, command.fences)
     record_writers(db, command.writers)
     record_changes(db, command.volume_writers)

@@ -77,7 +77,7 @@ def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
     db.execute("DELETE FROM failed_inputs WHERE call_id = ?", (command.call,))
     db.execute(
         "UPDATE calls SET answered = answered - failed, failed = 0, is_last = 1, ended_at_us = 0,"
-        " problem = NULL, app_id = ?, function_id = ? WHERE id = ?",
+        " problem = NULL, version = 0, app_id = ?, function_id = ? WHERE id = ?",
         (command.app_id, command.function_id, command.call),
     )
     # The webhook is told of the next end as well.

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from hostd.errors import EnterError
 from hostd.functions import rollouts
-from hostd.ids import AppId, CallId, FunctionId, new_id
+from hostd.ids import AppId, FunctionId
 from hostd.model import MethodSpec, WebSpec
 from tests.fakes.cluster_of_one import ClusterOfOne
 
@@ -26,52 +25,6 @@ def deploy(one: ClusterOfOne, function: FunctionId, *, recreate: bool = False) -
 def progress(one: ClusterOfOne) -> Progress:
     pools = one.scheduler.pools_of(AppId(one.app_id))
     return rollouts.starting(pools), [each.text for each in rollouts.failed_starts(pools)]
-
-
-@pytest.mark.parametrize("fields", [{}, {"inputs_max": 2}, {"batch_size_max": 2}], ids=str)
-async def test_the_old_version_runs_earlier_calls_and_no_later_one(
-    one: ClusterOfOne, fields: dict[str, Any]
-) -> None:
-    function = one.function(max_containers=1, **fields)
-    old = one.container(function)
-    earlier = one.call(function, *[b"earlier"] * 7)
-    deploy(one, function)
-    one.call(function, b"later")
-    while old.inputs:
-        old.answer()
-    assert len(one.sink.results(earlier)) == 7
-    assert b"later" not in old.sent
-    one.advance(1.1)
-    assert old.is_told_to_end, "it has nothing left to serve"
-    one.launcher.last.ready()
-    assert one.launcher.last.payload == b"later"
-
-
-async def test_a_call_from_the_store_counts_as_earlier_by_its_age(one: ClusterOfOne) -> None:
-    function = one.function(max_containers=1)
-    old = one.container(function)
-    one.call(function, b"runs")
-    deploy(one, function)
-    for payload, age_us in ((b"later", 0), (b"earlier", 5_000_000)):
-        call, at_us = CallId(new_id("fc")), one.clock.wall_us() - age_us
-        one.scheduler.open_call(call, function, "unary", one.sink, stored_at_us=at_us)
-        one.scheduler.add_inputs(call, [payload], last=True)
-    while old.inputs:
-        old.answer()
-    assert old.sent[1:] == [b"runs", b"earlier"]
-
-
-async def test_a_broken_version_fails_later_calls_but_not_earlier_ones(one: ClusterOfOne) -> None:
-    function = one.function(max_containers=1)
-    old = one.container(function)
-    earlier = one.call(function, b"runs", b"waits")
-    deploy(one, function)
-    later = one.call(function, b"later")
-    one.launcher.last.exit(TYPO)
-    assert one.sink.results(later) == [(0, "failed")]
-    old.answer()
-    old.answer()
-    assert one.sink.results(earlier) == [(0, "ok"), (1, "ok")]
 
 
 async def test_a_class_serves_its_endpoint_with_the_old_version_but_not_its_methods(
