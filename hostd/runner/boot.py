@@ -50,7 +50,7 @@ if __name__ == "__main__":
     gc.freeze()  # What is here stays to the end: no collection need look at it, nor the last ones.
     gc.enable()
     sys.path[0] = "/root"
-    sys.path.append(own)
+    sys.path += [own + "/entry_points", own]
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(line_buffering=True)
     main(sys.argv[1], started_ns)

@@ -37,10 +37,14 @@ MODULES = ("__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.p
 PACKAGES = ("sdk", "runner", "shared", "slurm")
 LIBRARIES = ("cloudpickle",)
 """For values that the standard pickler refuses, also in images that do not have it."""
-_IMPORTER = """\
+ENTRY_POINTS = "entry_points"
+"""This directory has the SDK's metadata. Only the runner and ``import hostd`` put it on
+``sys.path``, so that ``pip freeze`` in a container does not list hostd."""
+_IMPORTER = f"""\
 import os, sys
 here = os.path.dirname(__file__)
 sys.path[:] = [path for path in sys.path if path != here] + [os.path.dirname(here)]
+sys.path.append(os.path.dirname(here) + "/{ENTRY_POINTS}")
 del sys.modules["hostd"]
 import hostd
 """
@@ -113,9 +117,21 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     (temporary / MODAL_DIRECTORY).mkdir()
     shutil.copyfile(source / "sdk/shim/modal.py", temporary / MODAL_DIRECTORY / "modal.py")
     (package / "sdk/shim/sitecustomize.py").write_text(_SITECUSTOMIZE)
+    _write_metadata(temporary / ENTRY_POINTS)
     _make_readable(temporary)
     directory.unlink(missing_ok=True)
     directory.symlink_to(temporary)
+
+
+def _write_metadata(directory: Path) -> None:
+    """Declare the entry point by which fsspec finds ``hostd://``, as an installed SDK does."""
+    (metadata := directory / f"hostd-{hostd.__version__}.dist-info").mkdir(parents=True)
+    (metadata / "METADATA").write_text(
+        f"Metadata-Version: 2.1\nName: hostd\nVersion: {hostd.__version__}\n"
+    )
+    (metadata / "entry_points.txt").write_text(
+        "[fsspec.specs]\nhostd = hostd.sdk.filesystem.VolumeFileSystem\n"
+    )
 
 
 def stage_for_modal(directory: Path) -> None:

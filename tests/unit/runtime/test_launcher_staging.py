@@ -8,10 +8,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import fsspec
 import pytest
 
 from hostd.agent.functions.staging import stage
 from hostd.runner import libraries
+from hostd.runtime.spec import IMPORT_DIRECTORY
 from tests.support.pythons import OLDEST_CLIENT, OLDEST_IN_IMAGES, python_of
 
 
@@ -39,6 +41,19 @@ def test_sdk_works_with_nothing_but_the_staged_files(lib: Path) -> None:
     )
     assert done.stderr == ""
     assert done.stdout.split() == [f"{lib}/hostd/__init__.py", f"{lib}/cloudpickle/__init__.py"]
+
+
+def test_fsspec_finds_volumes_with_nothing_but_the_staged_files(lib: Path, tmp_path: Path) -> None:
+    (tmp_path / "fsspec").symlink_to(Path(fsspec.__file__).parent)
+    code = (
+        f"import sys; sys.path += [{str(tmp_path)!r}, {str(lib / IMPORT_DIRECTORY)!r}]\n"
+        "import hostd, fsspec\n"
+        "print(fsspec.get_filesystem_class('hostd').__name__)\n"
+    )
+    done = subprocess.run(
+        [sys.executable, "-I", "-S", "-c", code], capture_output=True, text=True, check=False
+    )
+    assert (done.stdout, done.stderr) == ("VolumeFileSystem\n", "")
 
 
 @pytest.mark.slow
