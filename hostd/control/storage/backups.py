@@ -113,9 +113,10 @@ class Backups:
         """Change the plan. A new destination is tried from this host first."""
         async with self._planning:
             await self.store.barrier()
-            if wanted == BackupSettings() and self.store.policy.is_paused:
+            is_resume = wanted == BackupSettings()
+            if is_resume and self.store.policy.is_paused:
                 await self._resume_lab(owner)
-            else:
+            elif not is_resume or (await self.show()).plan is not None:
                 await self._set_plan(wanted, owner)
 
     async def _resume_lab(self, owner: str) -> None:

@@ -480,3 +480,8 @@ def test_backups_are_due_by_their_interval_and_sooner_after_a_failure():
     assert not backups.is_due(status(is_paused=True), 99 * HOUR_US)
     found = [backups.finding(status(), hours * HOUR_US).status for hours in (47, 49)]
     assert found == ["ok", "warn"]
+
+
+def test_resuming_a_running_lab_without_backups_changes_nothing(tmp_path):
+    with StateHost(tmp_path) as host, closing(Client(socket_path=str(host.socket))) as client:
+        assert client.request("PATCH", "/api/v1/backups", {})["plan"] is None
