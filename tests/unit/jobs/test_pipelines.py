@@ -110,9 +110,24 @@ def test_workers_without_a_wait_are_refused(text):
         "python a.py & python b.py & wait",
         "tensorboard --logdir runs &\npython train.py\necho done",
         "python serve.py & sleep 3600",
+        "tensorboard --logdir runs &\nCUDA_VISIBLE_DEVICES=0 python train.py",
+        "python serve.py & python ask.py",
+        "python app.py --serve & python app.py --ask; kill $!",
         "cd src && python a.py 2>&1",
         "echo 'a &' # b &",
     ],
 )
 def test_other_uses_of_an_ampersand_are_not(text):
     assert refuse_unawaited_workers("run.sh", text) is None
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "python train.py --gpu 0 & python train.py --gpu 1",
+        "GPU=0 python train.py \\\n --seed 0 >a.log 2>&1 &\nGPU=1 python train.py >b.log\necho done",
+    ],
+)
+def test_a_last_worker_in_the_foreground_does_not_wait_for_the_others(text):
+    with pytest.raises(InvalidError, match=r"ends with its last train\.py"):
+        refuse_unawaited_workers("run.sh", text)
