@@ -9,6 +9,7 @@ SIGHUP begins anew and leaves functions and sandboxes running, and so does SIGTE
 that the service is being restarted. A leader hands over first. The rest is a crash with good
 manners: the next daemon finds everything as after kill -9, so there is one way to go on, not two.
 A bug in a part ends the daemon in that way too, and not by a clean stop, which would end every job.
+So does a start that fails, as on a port that is taken, if an earlier daemon has left any work.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -500,7 +501,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
 
     async with AsyncExitStack() as stack:
         daemon = Assembly(config, _clock_of(config), stack, restart, orders.begin_anew)
-        await daemon.build()
+        await _start(daemon, daemon.build)
         state, host, work = daemon.state, daemon.host, daemon.work
         async with asyncio.TaskGroup() as tasks:
             server, endpoints = servers(daemon)
@@ -517,8 +518,8 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await work.agent.adopted.wait()
                 if state.cluster.is_alone:
                     await _wait_restored(daemon, leads)
-                await endpoints.start()
-                await server.start()  # Last: when the API answers, everything listens.
+                # The server comes last: when the API answers, everything listens.
+                await _start(daemon, endpoints.start, server.start)
                 log.info("ready", socket=str(config.socket), fs=daemon.content.fs.mode)
                 ready()
                 await orders.stop.wait()
@@ -552,6 +553,37 @@ async def _wait_restored(daemon: Assembly, restored: asyncio.Event) -> None:
             await asyncio.wait_for(restored.wait(), SETTLE_S)
 
 
+async def _start(daemon: Assembly, *steps: Loop) -> None:
+    with _sparing_inherited_work(daemon):
+        for step in steps:
+            await step()
+
+
+@contextmanager
+def _sparing_inherited_work(daemon: Assembly) -> Iterator[None]:
+    """End the process at once if the block fails while an earlier daemon's work is here.
+
+    An orderly end would kill those containers, and drop the statuses of the jobs that have exited.
+    """
+    try:
+        yield
+    except Exception as failure:
+        if not daemon.has_inherited_work:
+            raise
+        cause: BaseException = failure
+        while isinstance(cause, BaseExceptionGroup):
+            cause = cause.exceptions[0]
+        try:
+            is_bug = not isinstance(cause, Error)
+            log.warning("hostd cannot run; containers go on for the next daemon", exc_info=is_bug)
+            if isinstance(cause, Error):
+                hint = f"hint: {cause.hint}\n" if cause.hint else ""
+                sys.stderr.write(f"error: {cause}\n{hint}")
+                sys.stderr.flush()
+        finally:
+            os._exit(cause.exit_status if isinstance(cause, Error) else os.EX_SOFTWARE)
+
+
 async def _run_part(part: Loop) -> None:
     await part()
 
@@ -562,8 +594,11 @@ async def _run_or_crash(daemon: Assembly, part: Loop) -> None:
     except Exception as error:
         is_bug = ExceptionGroup("", [error]).split(Error)[1] is not None
         is_fault = is_bug or daemon.state.store.failure is not None
-        if not is_fault or daemon.state.lifecycle.stopping.is_set():
+        if daemon.state.lifecycle.stopping.is_set():
             raise
+        if not is_fault:
+            with _sparing_inherited_work(daemon):
+                raise
         try:
             if is_bug:
                 log.exception("hostd ends because of a bug; containers go on for the next daemon")

@@ -40,6 +40,8 @@ class Assembly:
         """``restart`` ends everything first; ``begin_anew`` lets containers go on."""
         self.state = State(config, clock, stack, restart)
         self.begin_anew = begin_anew
+        self.has_inherited_work = False
+        """An earlier daemon has left containers, or ends of jobs, to this one."""
 
     async def build(self) -> None:
         """Make and start everything.
@@ -54,6 +56,7 @@ class Assembly:
         # Containers that cannot go on are removed first, because they hold the old mounts.
         survivors = Survivors()
         await survivors.find(state, runtime)
+        self.has_inherited_work = bool(survivors.live)
         keep = survivors.mounted_images().union(each.parent.name for each in survivors.layers)
         await content.start(keep=keep, spare=survivors.mounted_directories())
         host = self.host = Host(state, content, runtime)
