@@ -65,6 +65,7 @@ from hostd.jobs.elsewhere import TEMPORARY_BYTES_MAX, TEMPORARY_FILES_MAX
 from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.exits import Exits
 from hostd.jobs.gangs.rank import Rank
+from hostd.jobs.gangs.rank_files import RankFiles, why_torn
 from hostd.jobs.gangs.requests import RankRequests
 from hostd.jobs.gangs.submitted import submitted_directory
 from hostd.jobs.input_changes import KEPT_AT
@@ -465,6 +466,8 @@ class JobAttempt(Attempt, Workload):
             return end
         if row.began_at_us or self.id in parts.pending.recovered:
             return self._ended("lost", "was lost: its host was rebooted")
+        if why := await why_torn(self._jobs.store, row):
+            return replace(self._ended("failed", why), had_wrong_content=True)
         if row.number > 1:
             self.say(f"attempt {row.number} starts on host {parts.host_name()}")
         if warning := self._job.program.image_warning:

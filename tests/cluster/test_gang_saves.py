@@ -1,11 +1,14 @@
 """After the loss of a host, a gang goes on from the files that all its ranks had at one moment."""
 
+import json
 import re
 import secrets
 import signal
+from contextlib import closing
 
 import pytest
 
+from hostd.sdk.client import Client
 from tests.cluster.lab import wait_for
 from tests.support.small_lab import SmallLab
 
@@ -47,15 +50,15 @@ FIRST = ["1/marker", "1/shard0", "1/shard1"]
 
 @pytest.fixture(scope="module")
 def lab():
-    made = SmallLab(2, disks={2: 400})
+    made = SmallLab(2, disks={2: 400}, has_base_image=True)
     for host in made.hosts:
         host.time_scale = 0.05
     with made:
         yield made
 
 
-def submit(lab, script, *options):
-    options += ("--no-files", "--image=box", "--cpu=0.1", "--nodes=2", "--spread", "--grace=5s")
+def submit(lab, script, *options, image=("--image=box",)):
+    options += ("--no-files", *image, "--cpu=0.1", "--nodes=2", "--spread", "--grace=5s")
     return lab.ctl("submit", *options, f"--host-dir={lab.shared}:/s", "sh", "-c", script).strip()
 
 
@@ -180,3 +183,70 @@ def test_each_version_of_a_volume_has_the_files_of_one_moment(lab, volume):
 
     wait_for("three commits", has_three_moments)
     lab.ctl("-y", "job", "cancel", job)
+
+
+# One rank keeps writing, so no common commit comes by itself unless the ranks are paused. The other
+# adds the marker when both shards are there.
+ON_REQUEST = """
+cd /v; flag=/s/$HOSTD_JOB_ID
+if [ $HOSTD_ATTEMPT != 1 ]; then echo resumes; exit; fi
+: >$flag-ready$NODE_RANK; until [ -s $flag-marks ]; do sleep 0.05; done
+echo weights >shard$NODE_RANK
+if [ $NODE_RANK != $(cat $flag-marks) ]; then
+    : >$flag-shard; while :; do echo step >>busy.log; sleep 0.002; done
+fi
+until [ -e $flag-shard ]; do sleep 0.05; done
+$WRAPPER sh -c 'echo whole >marker'
+echo $HOSTD_TOKEN >$flag-new; mv $flag-new $flag-token; exec sleep 600
+"""
+
+
+def begin_on_request(lab, volume, *options, **image):
+    """Return a job whose ranks wait for ``write_marker``, and the rank on the first host."""
+    job = submit(lab, ON_REQUEST, f"--volume={volume}:/v", *options, **image)
+    wait_for("both ranks", lambda: len(list(lab.shared.glob(f"{job}-ready?"))) == 2)
+    (rank,) = (each["rank"] for each in ranks_of(lab, job) if each["host_id"] == lab.id(1))
+    return job, rank
+
+
+def write_marker(lab, job, rank):
+    """Return the token of the rank's container."""
+    (lab.shared / f"{job}-marks").write_text(str(rank))
+    return wait_for("the marker", (lab.shared / f"{job}-token").read_text).strip()
+
+
+@pytest.mark.parametrize("call", ["commit", "reload"])
+def test_a_ranks_own_request_commits_the_shards_of_the_others_too(lab, volume, call):
+    volume_id = json.loads(lab.ctl("--json", "volume", "show", volume))["id"]
+    job, rank = begin_on_request(lab, volume)
+    socket, token = lab.host(1).run_dir / "api/hostd.sock", write_marker(lab, job, rank)
+    with closing(Client(socket_path=str(socket), token=token)) as client:
+        client.request("POST", f"/api/v1/volumes/{volume_id}/{call}")
+    files = committed(lab, volume)
+    lab.ctl("-y", "job", "cancel", job)
+    assert files.keys() >= {"marker", "shard0", "shard1"}
+
+
+@pytest.mark.long
+def test_a_gang_fails_if_a_lock_has_passed_on_a_marker_without_a_lost_shard(lab, volume):
+    job, rank = begin_on_request(lab, volume, "--env=WRAPPER=flock /v/lock", image=())
+    script = (
+        f": >/s/{job}-reads; until [ -e /s/{job}-token ]; do sleep 0.05; done; flock /v/lock true"
+    )
+    mounts = f"--volume={volume}:/v", f"--host-dir={lab.shared}:/s"
+    reader = lab.ctl("submit", "--no-files", "--cpu=0.1", "--host", lab.id(1), *mounts, script)
+    wait_for("the reader", (lab.shared / f"{job}-reads").exists)
+    lab.host(2).process.send_signal(signal.SIGSTOP)
+    try:
+        write_marker(lab, job, rank)
+        lab.ctl("attach", reader.strip())
+    finally:
+        with lab.switched_off(2):
+            pass
+    wait_for("its end", lambda: lab.api("GET", f"/jobs/{job}")["ended_at_us"])
+    assert committed(lab, volume).keys() - {"lock"} == {"marker", f"shard{rank}"}
+    shown = lab.api("GET", f"/jobs/{job}")
+    assert shown["state"] == "failed"
+    assert "a volume may have half a checkpoint" in shown["reason"]
+    lab.ctl("job", "rerun", job)
+    lab.ctl("attach", job)

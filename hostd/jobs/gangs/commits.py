@@ -10,7 +10,10 @@ So the lowest rank that still takes part leads these steps:
 
 A rank that has ended with uncommitted changes asks for such a commit (``lead``), and waits while a
 host is away. If that host is lost, the state has fenced all ranks, and their last changes are kept
-as conflicts.
+as conflicts. A rank whose program calls ``commit()`` or ``reload()`` asks in the same way.
+
+A rank that commits alone all the same, as when a lock passes on, records that in the state until a
+common commit has followed. A gang that loses a rank meanwhile fails (``rank_files.why_torn``).
 """
 
 from __future__ import annotations
@@ -18,12 +21,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from hostd.clock import scaled
 from hostd.errors import ConflictError, Error, NotFoundError, QuotaExceededError
 from hostd.fs.saving.layer_saver import SAVE_EVERY_S, SAVE_SHARE
+from hostd.ids import now_us
 from hostd.jobs.gangs.moments import (
     OVERDUE_S,
     Moments,
@@ -42,11 +46,12 @@ from hostd.runtime.volumes.rank_share import SharingVolume
 from hostd.runtime.volumes.volumes import Staged
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow
+from hostd.store.work.rank_findings import ReportRankFinding
 
 log = get_logger(__name__)
 
 LAST_TRIES: Final = 5
-"""After so many failures with all ranks present, an ended rank makes its last commit by itself."""
+"""After so many failures with all ranks present, a rank makes its commit by itself."""
 LAST_AGAIN_S: Final = scaled(1.0)
 CONFIRM_S: Final = 10.0
 """A commit whose leading rank ends gets so long to reach its confirmations."""
@@ -123,12 +128,19 @@ class GangCommits:
         self._own = _RankVolumes(volumes)
         for each in volumes:  # The command may start before ``begin`` has recorded this.
             each.is_of_gang = True
+            each.gang = self
         self._moments = Moments(requests, row.gang, is_for_volumes=True)
         self._leading = asyncio.Lock()
         self._has_begun = self._has_left = False
         self._moment_at_s = time.monotonic()
         """The search for the last moment that was committed began at this time."""
         self._search_s = 0.0
+        self._own_commits = 0
+        self._is_ahead = asyncio.Event()
+        """The state may say that this rank has committed alone."""
+        self._is_recorded = False
+        """The state is known to say so."""
+        self._recording = asyncio.Lock()
 
     async def begin(self, container: Container | None) -> None:
         """Take the volumes' commits over. An adopted rank that has ended has no container."""
@@ -199,25 +211,93 @@ class GangCommits:
 
         Their own last commits follow. Those decide collisions, and keep what is refused.
         """
-        failures = 0
-        while self._own.volumes and failures < LAST_TRIES:
-            try:
-                if await self._try_last_commit():
-                    break
-                failures += 1
-            except (Error, OSError) as error:
-                log.debug("a rank's last commit waits", why=str(error))
-                failures += not is_absence(error)
-            await asyncio.sleep(LAST_AGAIN_S)
+        is_settled = not self._own.volumes or await self._keep_trying(self._try_last_commit)
+        with contextlib.suppress(Error, OSError):  # Its files must be committed in any case.
+            if not is_settled:
+                await self.note_own_commit()
+            elif self._is_ahead.is_set():
+                await self._withdraw_own_commits()
         async with self._leading:
             self._has_left = True
         self._requests.note_left(self._member.container_id)
         await self._set_of_gang(is_of_gang=False)
 
+    async def commit_together(self) -> None:
+        """Commit the changes of all ranks for this rank's program. Wait while a host is away."""
+        await self._keep_trying(self._try_common_commit)
+
+    async def note_own_commit(self) -> None:
+        """Record that this rank is about to commit without the others. Raises Error."""
+        self._own_commits += 1
+        self._is_ahead.set()
+        async with self._recording:
+            if not self._is_recorded:
+                await self._record_own_commit(is_withdrawn=False)
+                self._is_recorded = True
+
+    async def follow_own_commits(self) -> None:
+        """Let a common commit follow those that this rank makes alone, until this is cancelled."""
+        if "own_commit" in await self._store.rank_findings.of_attempt(self._member.container_id):
+            self._is_ahead.set()  # It may be an earlier daemon's record.
+        took_s = 0.0
+        while await self._is_ahead.wait():
+            await asyncio.sleep(max(LAST_AGAIN_S, min(SAVE_SHARE * took_s, SAVE_EVERY_S)))
+            began_s = time.monotonic()
+            with contextlib.suppress(Error, OSError):  # The next round tries again.
+                await self._withdraw_own_commits()
+            took_s = time.monotonic() - began_s
+
+    async def _withdraw_own_commits(self) -> None:
+        count = self._own_commits
+        await self._ask_to_lead()
+        if await self._store.fences.is_given_up(self._member.container_id):
+            return  # The rank that was lost has had no part in that commit.
+        async with self._recording:
+            if count == self._own_commits:
+                self._is_recorded = False
+                await self._record_own_commit(is_withdrawn=True)
+        if count == self._own_commits:
+            self._is_ahead.clear()
+
+    async def _record_own_commit(self, *, is_withdrawn: bool) -> None:
+        await self._store.propose(
+            ReportRankFinding(
+                at_us=now_us(),
+                container_id=self._member.container_id,
+                finding="own_commit",
+                is_withdrawn=is_withdrawn,
+            )
+        )
+
+    async def _keep_trying(self, commit: Callable[[], Awaitable[bool]]) -> bool:
+        """Return whether a common commit was made, or is pointless because the rank is fenced."""
+        failures = 0
+        while failures < LAST_TRIES:
+            try:
+                if await self._store.fences.is_given_up(self._member.container_id):
+                    return True
+                if await commit():
+                    return True
+                failures += 1
+            except (Error, OSError) as error:
+                log.debug("a rank's commit waits", why=str(error))
+                failures += not is_absence(error)
+            await asyncio.sleep(LAST_AGAIN_S)
+        return False
+
+    async def _try_common_commit(self) -> bool:
+        await self._ask_to_lead()
+        return True
+
+    async def _ask_to_lead(self) -> None:
+        """Let the lowest rank that still takes part make a common commit. Raises Error."""
+        for member in await running_members(self._store, self._gang):
+            if not (await self._moments.ask(member, Request("lead"))).has_left:
+                return
+        raise ConflictError("all ranks have ended")
+
     async def _try_last_commit(self) -> bool:
         """Return whether the rank need not try again."""
-        if await self._store.fences.is_given_up(self._member.container_id):
-            return True
         if not self._own.has_read_last:
             await self._own.answer(Request("save"))
         lead = Request("lead")

@@ -138,6 +138,7 @@ class Rank:
         async with asyncio.TaskGroup() as tasks:
             saving = tasks.create_task(self._gang_saves.run())
             committing = tasks.create_task(self.commits.run())
+            following = tasks.create_task(self.commits.follow_own_commits())
             is_last = False
             while not is_last:
                 with contextlib.suppress(TimeoutError):
@@ -147,6 +148,7 @@ class Rank:
                     self.commits.note_end()
                     saving.cancel()
                     committing.cancel()
+                    following.cancel()
                 try:
                     await self._left_behind.check(self._layers(), is_last=is_last)
                     await self._check_exchange(has_ended=is_last)

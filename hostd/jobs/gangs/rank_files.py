@@ -112,3 +112,23 @@ class RankFiles:
             return end
         reason = f"{end.reason}; {reason}"
         return replace(end, outcome="failed", reason=reason, had_wrong_content=True)
+
+
+async def why_torn(store: Store, row: JobAttemptRow) -> str:
+    """Return why an attempt must not start from its volumes, or nothing.
+
+    A volume may have one rank's part of a checkpoint, and lack the part of a rank that was lost.
+    Only a person can tell, so a rerun does start.
+    """
+    if row.gang is None or row.number == 1 or row.follows_rerun:
+        return ""
+    attempts = await store.jobs.attempts(row.job_id, row.position)
+    last = max((e.number for e in attempts if e.number < row.number and e.began_at_us), default=0)
+    lost = [each for each in attempts if each.number == last and each.outcome == "lost"]
+    if not lost or "own_commit" not in await store.rank_findings.of_attempt(lost[0].container_id):
+        return ""
+    return (
+        "was not started again: a volume may have half a checkpoint, because a host was lost just"
+        " after one rank had committed alone; check the volume and hostctl volume conflicts, and"
+        " then use hostctl job rerun"
+    )

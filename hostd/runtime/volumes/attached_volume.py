@@ -261,6 +261,7 @@ class AttachedVolume(SharingVolume):
         Raises:
             ConflictError: a newer file cannot be shown, because it is in use in the container.
         """
+        await self._commit_with_gang()
         return await self._alone(partial(self._reload if self.follows else self._remount, pid))
 
     async def _remount(self, pid: int) -> int:

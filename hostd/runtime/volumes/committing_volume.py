@@ -257,6 +257,9 @@ class CommittingVolume:
     async def _on_mounted(self, overlay: VolumeOverlay) -> None:
         """Let a subclass prepare a new or adopted overlay."""
 
+    async def _before_merge(self) -> None:
+        """Let a subclass act before this container commits changes by itself."""
+
     def _on_committed(self, overlay: VolumeOverlay, own: Node) -> None:
         """Let a subclass know the changes that were committed."""
 
@@ -388,6 +391,7 @@ class CommittingVolume:
         undecided: Sequence[Collision] = ()
         if reading is not None and reading.own is not None:
             self._uncommitted = [reading.own]
+            await self._before_merge()
             version, seen, undecided = await self._merge(
                 reading, seen, decides=not is_draft, is_draft=is_draft or is_automatic
             )

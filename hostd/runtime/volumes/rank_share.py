@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Protocol
 
 import msgspec
 from blake3 import blake3
@@ -37,10 +38,39 @@ class _Share:
     """It is void once anything else has had a turn after this one."""
 
 
+class Gang(Protocol):
+    """What a rank's volume needs of the other ranks."""
+
+    async def commit_together(self) -> None:
+        """Commit the changes of all ranks as one version, if that is possible."""
+
+    async def note_own_commit(self) -> None:
+        """Record that this rank is about to commit without the others. Raises Error."""
+
+
 class SharingVolume(CommittingVolume):
     """Adds the steps of a common commit; on the daemon's loop."""
 
     _share: _Share | None = None
+    gang: Gang | None = None
+
+    async def commit(self, *, is_automatic: bool = False) -> int:
+        """Commit as any container does, but first together with the other ranks."""
+        await self._commit_with_gang()
+        return await super().commit(is_automatic=is_automatic)
+
+    async def _commit_with_gang(self) -> None:
+        """A checkpoint's marker must not reach the volume before the shards of the other ranks."""
+        if self.is_of_gang and self.gang is not None and await self._alone(self._has_changes):
+            await self.gang.commit_together()
+
+    async def _has_changes(self) -> bool:
+        readings = [await self._read(each, is_dry=True) for each in self._overlays]
+        return any(each is not None and each.own is not None for each in readings)
+
+    async def _before_merge(self) -> None:
+        if self.is_of_gang and self.gang is not None:
+            await self.gang.note_own_commit()
 
     async def set_of_gang(self, *, is_of_gang: bool) -> None:
         """Leave the background commits to the gang, or take them back. The next daemon does too."""

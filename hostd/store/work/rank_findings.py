@@ -22,11 +22,14 @@ CREATE TRIGGER findings_go_with_attempt AFTER DELETE ON job_attempts BEGIN
     DELETE FROM rank_findings WHERE container_id = old.container_id;
 END;
 """
-Finding = Literal["left_behind", "renamed_shards", "deleted_shards", "renamed_temporary", "alone"]
+Finding = Literal[
+    "left_behind", "renamed_shards", "deleted_shards", "renamed_temporary", "alone", "own_commit"
+]
 """left_behind: the rank has files in a directory that another rank has renamed or deleted.
 renamed_shards, deleted_shards: those files are a part of a checkpoint, so the job fails.
 renamed_temporary: they lie in a temporary directory and may be such a part, so it cannot succeed.
-alone: the rank counts steps, and exchanges nothing with the others."""
+alone: the rank counts steps, and exchanges nothing with the others.
+own_commit: the rank has committed a volume by itself, and no common commit has followed yet."""
 
 
 class ReportRankFinding(Change, frozen=True, kw_only=True):
