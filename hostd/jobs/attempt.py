@@ -463,7 +463,9 @@ class JobAttempt(Attempt, Workload):
         parts, row = self._parts, self._row
         if (end := self._jobs.durable_exits.found.pop(self.id, None)) is not None:
             self.say("the job had ended when its host went down, and its files are being saved")
-            return end
+            files = RankFiles(self._jobs.store, row, self._job.program.directory, self.say)
+            is_unjudged = self._job.terms.nodes > 1 and not end.had_wrong_content
+            return await files.judged(end) if is_unjudged else end
         if row.began_at_us or self.id in parts.pending.recovered:
             return self._ended("lost", "was lost: its host was rebooted")
         if why := await why_torn(self._jobs.store, row):
@@ -758,7 +760,7 @@ class JobAttempt(Attempt, Workload):
         if kept.template is not None and not kept.container.is_held:
             # The shim has killed it, but its template has stayed for the exit of another copy.
             exited = await _exit_of_adopted(container)
-            if exited is not None and exited.status == 128 + signal.SIGKILL:
+            if exited is not None and exited.signal == signal.SIGKILL:
                 return self._ended_unseen(kept)
         if not kept.began_at_us:
             # The daemon has gone just before or just after it let the command run.

@@ -53,7 +53,12 @@ def _attempts(run_dir: Path) -> Iterator[tuple[KeptAttempt, float]]:
 
 
 def _exit_status(pid: int, written_s: float) -> int | None:
-    """Return the status of a container's init as a shell gives it, if that process is a zombie."""
+    """Return the status of a container's init as a shell gives it, if that process is a zombie.
+
+    The result is None for an init that was itself ended by SIGKILL. The shim does that to a job
+    that runs for too long without a daemon, and such a job must run again. If SIGKILL ends the
+    job's command, as when it is out of memory, the init exits with 137.
+    """
     try:
         process = psutil.Process(pid)
         # A process that is younger than the saved state has only inherited the number.
@@ -61,6 +66,8 @@ def _exit_status(pid: int, written_s: float) -> int | None:
             return None
         code = os.waitstatus_to_exitcode(int(Path(f"/proc/{pid}/stat").read_bytes().split()[-1]))
     except psutil.Error, OSError:
+        return None
+    if code == -signal.SIGKILL:
         return None
     return code if code >= 0 else 128 - code
 
@@ -70,8 +77,7 @@ def _end_of(kept: KeptAttempt, written_s: float) -> AttemptEnd | None:
     if kept.end is not None:
         return None if kept.end.outcome in ("lost", "interrupted") else kept.end
     status = _exit_status(kept.container.pid, written_s) if kept.began_at_us else None
-    # The shim kills what runs for too long without a daemon, and such a job must run again.
-    if status is None or status == 128 + signal.SIGKILL:
+    if status is None:
         return None
     end = AttemptEnd(
         ContainerId(kept.held.id),
@@ -98,16 +104,18 @@ def _layers() -> Iterator[tuple[Path, LayerOrigin]]:
                 yield upper, msgspec.msgpack.decode(LayerRecord(upper).read(), type=LayerOrigin)
 
 
-def _note(ends: list[AttemptEnd]) -> None:
+def _note(ends: list[tuple[KeptAttempt, AttemptEnd]]) -> None:
     """Put ends on the disk, each after all files of its attempt. This blocks."""
     layers = list(_layers())
-    for end in ends:
+    for kept, end in ends:
         own = {
             upper: e.subject.kind
             for upper, e in layers
             if e.subject.container_id == end.container_id
         }
         volumes = [upper for upper, kind in own.items() if kind == "volume"]
+        if kept.is_rank and volumes:
+            continue  # Only its gang can commit them, and a reboot turns them into conflicts.
         for root in (upper for upper, kind in own.items() if kind == "job"):
             try:
                 if not LayerRecord(root).has_failed_save():  # Otherwise a daemon has done it.
@@ -122,9 +130,8 @@ async def stand_in(run_dir: Path, parent_pid: int) -> None:
     with ThreadPoolExecutor(1) as disk:  # A slow disk must not delay the reports.
         while os.getppid() == parent_pid and (attempts := list(_attempts(run_dir))):
             ended = [(kept, end) for kept, at_s in attempts if (end := _end_of(kept, at_s))]
-            # The files of a rank count only with those of its gang, which takes a daemon.
-            if new := [e for kept, e in ended if not kept.is_rank and e.container_id not in noted]:
-                noted.update(each.container_id for each in new)
+            if new := [(kept, end) for kept, end in ended if end.container_id not in noted]:
+                noted.update(end.container_id for _, end in new)
                 disk.submit(_note, new)
             if ended:
                 try:
