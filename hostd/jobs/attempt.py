@@ -42,7 +42,7 @@ from hostd.errors import (
 from hostd.fs.fetching.away import HolderAwayError, not_answering
 from hostd.fs.mounts.copy_ups import CopyUps
 from hostd.ids import ImageId, is_guest
-from hostd.jobs import causes, ends, slurm_spec
+from hostd.jobs import causes, ends, shared_memory, slurm_spec
 from hostd.jobs.attempt_saves import AttemptSaves
 from hostd.jobs.container_spec import (
     container_spec,
@@ -76,6 +76,7 @@ from hostd.jobs.results.collector import Collector, HostResults
 from hostd.jobs.resuming import outliving_signal, resumed_command
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import JobLayer, JobOrigin, SavingParts, subject_of
+from hostd.jobs.shared_memory import SharedMemory
 from hostd.jobs.signalling import Signalling
 from hostd.jobs.sweeps import program_of_task
 from hostd.jobs.unsent_files import UnsentFiles
@@ -219,6 +220,7 @@ class JobAttempt(Attempt, Workload):
         self._saved_layer: JobLayer | None = None
         """Is set when all its files are saved."""
         self._unsent = UnsentFiles(jobs.machine_end, self.say)
+        self._shared_memory = SharedMemory()
         self._lib = Path()
         self._warm: WarmStart | None = None
         self._rank: Rank | None = None
@@ -284,12 +286,7 @@ class JobAttempt(Attempt, Workload):
         kept, root = self._kept, self.allocation.root
         if kept is None or root is None:
             assert end is not None, self.id
-            await self.allocation.stop()
-            await self._release(end)
-            # Only the layer of a lost attempt is recovered (``JobLayer.save``).
-            if self._is_adopted and end.outcome != "lost":
-                return self._ended("lost", "was lost: its mounts went while hostd was away")
-            return end
+            return await self._end_without_root(end)
         paths, parts = kept.paths, self._parts
         origin = self._origin(kept, root)
         layer = JobLayer(self._jobs.saving, root, origin, is_adopted=self._is_adopted)
@@ -330,12 +327,21 @@ class JobAttempt(Attempt, Workload):
         await self._read_rest(results, has_succeeded=end.outcome == "succeeded")
         if inputs:  # Their layers end with the detachment.
             await finish_in_thread(layer.inputs.finish)
-        of_inputs = layer.inputs.describe()
+        of_memory = await finish_in_thread(partial(self._shared_memory.copy_into, root.path))
+        notes = [of_memory, layer.inputs.describe()]
         uncommitted = await self._save_last(end, saves, layer)
         if problem := await results.save():
             self.say(problem)
         await self.allocation.wait_evicted()
-        return self._with_losses(kept, end, [_left_out_text(layer), of_inputs], uncommitted)
+        return self._with_losses(kept, end, [_left_out_text(layer), *notes], uncommitted)
+
+    async def _end_without_root(self, end: AttemptEnd) -> AttemptEnd:
+        await self.allocation.stop()
+        await self._release(end)
+        # Only the layer of a lost attempt is recovered (``JobLayer.save``).
+        if self._is_adopted and end.outcome != "lost":
+            return self._ended("lost", "was lost: its mounts went while hostd was away")
+        return end
 
     def _note_outcome(self, outcome: JobOutcome) -> None:
         self._unsent.note_exit(outcome)
@@ -734,10 +740,16 @@ class JobAttempt(Attempt, Workload):
         await self._overlay_faults.watch(is_before_start=True)
         if rank := self._as_rank(paths):
             rank.note_start(container.pid)
+        self._hold_shared_memory(container)
         await container.start()
         kept.began_at_us = parts.clock.wall_us()
         self._keep()
         parts.reports.begun(self.id, kept.began_at_us)
+
+    def _hold_shared_memory(self, container: Container) -> None:
+        if all(each.path != shared_memory.PATH for each in self._job.program.mounts):
+            self._shared_memory.hold(container.pid)
+            self.allocation.stack.callback(self._shared_memory.close)
 
     async def _adopt(self) -> AttemptEnd | None:
         """Go on with what an earlier daemon left; its end, if that is known or it cannot go on."""
@@ -757,6 +769,7 @@ class JobAttempt(Attempt, Workload):
             return kept.end or self._ended("interrupted", f"was interrupted: {error.text}")
         if kept.end is not None:
             return kept.end
+        self._hold_shared_memory(container)
         if kept.template is not None and not kept.container.is_held:
             # The shim has killed it, but its template has stayed for the exit of another copy.
             exited = await _exit_of_adopted(container)

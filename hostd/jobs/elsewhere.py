@@ -20,6 +20,8 @@ from hostd.jobs.not_results import CACHES_AND_LOGINS
 from hostd.jobs.saved_state import SavedPaths
 
 TEMPORARY: Final = ("/tmp", "/var/tmp", "/run")
+SHARED_MEMORY_COPY: Final = "/run/dev-shm"
+"""``shared_memory.py`` puts the files of /dev/shm here when an attempt has ended."""
 TEMPORARY_BYTES_MAX: Final = 5 << 30
 TEMPORARY_FILES_MAX: Final = 20_000
 """Both limits are for all that one attempt writes to the temporary directories."""
@@ -27,14 +29,26 @@ TEMPORARY_DISK_SHARE: Final = 20
 """A save of a running job makes copies. Those of temporary files get one part in so many of the
 store's disks, so that they do not take the room in which the job works."""
 
-_SYSTEM_PARTS: Final = b"bin include lib lib32 lib64 libx32 libexec sbin share".split()
+_SYSTEM_PARTS: Final = b"bin include lib lib32 lib64 libx32 libexec sbin".split()
+_INSTALLED_DATA: Final = b"""
+    aclocal applications bash-completion ca-certificates doc emacs fish fonts icons info jupyter
+    licenses locale man perl perl5 pkgconfig sgml texmf xml zsh
+    """.split()
+"""Installers write these in /usr/local/share, where programs also keep their own data."""
+_SYSTEM_CACHES: Final = b"""
+    PackageKit adduser apk app-info apparmor apt cracklib debconf dictionaries-common dnf fontconfig
+    ldconfig libdnf5 man nginx pacman private swcatalog yum zypp
+    """.split()
+"""The system's part of /var/cache. A program's own part is kept, as it is in ~/.cache."""
 _SYSTEM: Final = frozenset(
     (
         *(top + name for top in (b"/usr/", b"/usr/local/") for name in _SYSTEM_PARTS),
+        *(b"/usr/local/share/" + name for name in _INSTALLED_DATA),
+        *(b"/var/cache/" + name for name in _SYSTEM_CACHES),
         *b"""
         /bin /boot /dev /etc /lib /lib32 /lib64 /libx32 /proc /sbin /sys /nix /opt/conda /opt/venv
         /usr/games /usr/local/cargo /usr/local/etc /usr/local/go /usr/local/man /usr/local/rustup
-        /run/hostd /run/lock /run/systemd /run/user /var/cache /var/lock /tmp/ray
+        /run/hostd /run/lock /run/systemd /run/user /usr/share /var/lock /tmp/ray
         /var/lib/alternatives /var/lib/apk /var/lib/apt /var/lib/dbus /var/lib/dnf /var/lib/dpkg
         /var/lib/pam /var/lib/python /var/lib/rpm /var/lib/systemd /var/lib/ucf /var/lib/yum
         /var/log/alternatives.log /var/log/apt /var/log/dpkg.log /var/log/faillog
@@ -43,6 +57,8 @@ _SYSTEM: Final = frozenset(
     )
 )
 _SYSTEM_PREFIXES: Final = tuple(path + b"/" for path in _SYSTEM)
+NOT_SEARCHED: Final = frozenset((*map(os.fsdecode, _SYSTEM), *TEMPORARY, "/var"))
+"""No metrics are read here. A temporary directory often has a staged data set with its tables."""
 _CACHE_NAME: Final = re.compile(
     rb"(site|dist)-packages|node_modules|__pycache__|\.locks|(models|datasets|spaces)--.+"
     rb"|cache-[0-9a-f]+(_\d+_of_\d+)?\.arrow|(archive|builds|interpreter|sdists|simple|wheels)-v\d+"
@@ -62,7 +78,7 @@ _ENVIRONMENT_PARTS: Final = frozenset(
         *_SYSTEM_PARTS,
         *b"""
         .gitignore .lock .condarc LICENSE.txt _conda cmake compiler_compat condabin envs etc man
-        pkgs shell ssl targets aarch64-conda-linux-gnu x86_64-conda-linux-gnu
+        pkgs share shell ssl targets aarch64-conda-linux-gnu x86_64-conda-linux-gnu
         x86_64-conda_cos6-linux-gnu x86_64-conda_cos7-linux-gnu
         """.split(),
     )

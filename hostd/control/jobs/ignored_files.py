@@ -13,6 +13,7 @@ import re
 import stat
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from hostd.build.projects import Reports
 from hostd.errors import PermissionDeniedError
@@ -30,6 +31,9 @@ HEAD_BYTES = 64 * 1024
 _PRIVATE_NAME = re.compile(
     rb"(?i)^\.|\.(?:env|pem|key|p12)$|^id_[a-z0-9]+$|secret|credential|password|^token(?:\.|$)"
 )
+
+ELSEWHERE_FOLDER: Final = re.compile(rb"(/\d+)?(/hostd-rank-\d+)?/hostd-elsewhere(?=/|$)")
+"""Its path among the files of a job, which has folders for its tasks and ranks."""
 
 
 def ignored_paths(program: JobProgram) -> list[bytes]:
@@ -166,9 +170,16 @@ class IgnoredFiles:
         return await asyncio.to_thread(self._without, version, [e[len(top) :] for e in inside])
 
     async def input_for_reader(self, source: JobRow, version: ImageId) -> ImageId:
-        """Store an input, which has the saved files of ``source``, without the withheld ones."""
+        """Store an input, which has the saved files of ``source``, without the withheld ones.
+
+        The files that ``source`` wrote elsewhere are its owner's alone, and are left out too.
+        """
         tree = await asyncio.to_thread(tree_with_pieces, self.images, version)
-        withheld = await self._withheld_paths(source, tree)
+        paths = (path for path, _ in tree.walk() if ELSEWHERE_FOLDER.fullmatch(path))
+        withheld = [
+            *await asyncio.to_thread(list, paths),
+            *await self._withheld_paths(source, tree),
+        ]
         return await asyncio.to_thread(self._without, version, withheld) if withheld else version
 
     def _without(self, image: ImageId, paths: Iterable[bytes]) -> ImageId:

@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from hostd.control.jobs.ignored_files import IgnoredFiles
+from hostd.control.jobs.ignored_files import ELSEWHERE_FOLDER, IgnoredFiles
 from hostd.control.storage.leases import Lease
 from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node, Tree
@@ -36,6 +36,7 @@ from hostd.fs.versions.compare import layer_between
 from hostd.fs.versions.patching import tree_with_pieces
 from hostd.fs.volumes import content_tag
 from hostd.ids import Digest, ImageId
+from hostd.jobs.elsewhere import is_temporary
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.mending import without_paths
 from hostd.jobs.not_results import logins_in
@@ -187,6 +188,15 @@ class JobFiles:
         files = [(each.path, each.node) for each in found if each.is_file]
         withheld = await IgnoredFiles(self.images, self.fs).among(forms, files)
         return [each for each in found if each.path not in withheld]
+
+    async def entries_elsewhere(self, job: JobRow, index: int | None) -> list[Entry]:
+        """Return the files in ``hostd-elsewhere/``, without those of temporary directories."""
+        found = []
+        for each in await self.entries(job, index, with_home=True):
+            folder = ELSEWHERE_FOLDER.match(path := unspell(f"/{each.path}"))
+            if folder and not each.node.is_dir and not is_temporary(path[folder.end() :]):
+                found.append(each)
+        return found
 
     async def _entries(
         self,

@@ -83,6 +83,8 @@ class JobInputs:
                 raise ConflictError(unsaved_text(unsaved))
             is_own = is_same_person(source.owner, row.owner)
             entries = await self.job_files.entries(source, index, with_ignored=is_own)
+            if is_own:
+                entries += await self.job_files.entries_elsewhere(source, index)
             tree = Tree(await asyncio.to_thread(tree_of, source, index, entries))
             image = await asyncio.to_thread(save_with_pieces, self.images, tree, ImageConfig())
             await self.copies.secure(images=[image])

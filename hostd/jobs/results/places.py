@@ -24,6 +24,7 @@ from hostd.fs.saving.overlay import METACOPY
 from hostd.fs.versions.compare import content_digest
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId, hex_of
+from hostd.jobs.elsewhere import NOT_SEARCHED
 from hostd.jobs.results.followed_file import PIECE_BYTES, kind_of
 from hostd.jobs.results.stored import FILES, HOME
 from hostd.model.job_results import SourceKind
@@ -44,6 +45,7 @@ _SKIPPED = re.compile(r"\.(?!cache$).*|__pycache__|site-packages|node_modules|wa
 def own_directories(directory: str, output: str, home: str) -> dict[str, tuple[str, str]]:
     """Return the label and the access of each directory that is read in a job's own layer."""
     tops = {directory: ("", FILES), output: ("$HOSTD_OUTPUT/", FILES), home: ("~/", HOME)}
+    tops.setdefault("/", ("/", HOME))
     return {top: shown for top, shown in tops.items() if top}
 
 
@@ -133,7 +135,8 @@ class Place:
         similar: dict[str, list[str]] = {}
         for name, is_directory in islice(names, NAMES_MAX):
             inner = f"{path.rstrip('/')}/{name}"
-            if inner in self.skipped or _SKIPPED.fullmatch(name):
+            is_system = self.label == "/" and inner in NOT_SEARCHED
+            if is_system or inner in self.skipped or _SKIPPED.fullmatch(name):
                 continue
             if is_directory:
                 directories.append(inner)

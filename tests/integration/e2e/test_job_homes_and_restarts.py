@@ -1,5 +1,7 @@
 """A job's files are kept for its owner wherever it writes them, and a restart destroys nothing."""
 
+import re
+
 import pytest
 
 from hostd.errors import NotFoundError
@@ -66,19 +68,60 @@ def test_files_elsewhere_are_kept(users, at_home, tmp_path):
 
 
 def test_packages_caches_and_logins_elsewhere_are_left_out(users):
-    kept = (
-        "opt/env/model.pt usr/src/app/out usr/local/run/a var/tmp/b data/hf/best.pt run/c".split()
-    )
+    kept = """
+        opt/env/model.pt usr/src/app/out usr/local/run/a var/tmp/b data/hf/best.pt run/c
+        usr/local/share/run/model.pt var/cache/run/model.pt
+    """.split()
     left_out = """
         opt/env/pyvenv.cfg opt/env/bin/python opt/env/lib/x usr/local/bin/tool etc/tool.conf
         var/cache/apt/a.deb app/node_modules/a app/__pycache__/a.pyc home/bo/.ssh/id data/hf/token
         data/hf/hub/a tmp/own/models--a--b/blob tmp/.X99-lock tmp/torchinductor_root/kernel
+        usr/local/share/man/a.1 usr/share/doc/a opt/env/share/a var/cache/ldconfig/aux-cache
     """.split()
     script = 'for each; do mkdir -p "/$(dirname $each)"; echo 1 >"/$each"; done'
     script += "; touch /tmp/data.done"
     options = "--no-files", "--env", "HF_HOME=/data/hf"
     job = users[0].finish(*options, "sh", "-c", script, "sh", *kept, *left_out)
     assert paths_of(users[0], job) == {f"hostd-elsewhere/{each}" for each in kept}
+
+
+def test_files_in_shared_memory_are_kept_up_to_the_limit(users, tmp_path):
+    script = """cd /dev/shm; mkdir run data; echo 1 | tee run/model.pt data/a sem.mp-1 psm_1f
+        ln -s /etc/passwd run/link; mkfifo run/pipe; truncate -s 6G data/shard"""
+    job = users[0].finish("--no-files", "sh", "-c", script)
+    assert paths_of(users[0], job) == {path := "hostd-elsewhere/run/dev-shm/run/model.pt"}
+    job.download(tmp_path)
+    assert (tmp_path / path).read_text() == "1\n"
+    assert "has not kept the largest entries of /dev/shm" in log_of(users[0], job)
+
+
+@pytest.fixture(scope="module")
+def in_output(users):
+    script = (
+        """mkdir /output; echo '{"accuracy": 0.75}' | tee /tmp/a /output/results.json >/dev/null"""
+    )
+    job = users[0].finish("--no-files", "sh", "-c", f"{script} && echo 1 >~/result")
+    users[0].run("job", "share", job.object_id, "--with", "bo")
+    return job
+
+
+def test_only_its_owner_compares_what_a_job_wrote_elsewhere(users, in_output):
+    job = in_output.object_id
+    assert ["0.75" in each.run("job", "compare", job).stdout for each in users] == [True, False]
+
+
+def test_only_its_owners_input_has_what_a_job_wrote_elsewhere(users, in_output):
+    ada, bo = users
+    options = "--no-files", "--input", f"{in_output.object_id}:/in", "find /in -type f"
+    own = ada.finish(*options)
+    ada.run("job", "share", own.object_id, "--with", "bo")
+    replay = bo.job(bo.run("-q", "job", "replay", own.object_id).stdout.strip())
+    assert replay.wait(120)["state"] == "succeeded"
+    found = [
+        set(re.findall(r"/in/(\S+)", log_of(user, job)))
+        for user, job in ((ada, own), (bo, bo.finish(*options)), (bo, replay))
+    ]
+    assert found == [{"result", "hostd-elsewhere/output/results.json"}, {"result"}, {"result"}]
 
 
 def test_a_temporary_directory_that_is_too_large_is_left_out_whole(users):
