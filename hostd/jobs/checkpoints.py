@@ -9,14 +9,19 @@ from __future__ import annotations
 
 import re
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from hostd.fs.saving.merging import content_key, files_in
 from hostd.fs.tree import Node, Tree
-from hostd.jobs.elsewhere import is_temporary
+from hostd.jobs.elsewhere import SHARED_MEMORY_COPY, is_temporary
 from hostd.jobs.input_changes import KEPT_AT
 
+SAME_MOMENT_NS: Final = 1_000_000_000
+"""A program writes its other files within about this time of the checkpoint that they go with."""
+
+_NOT_RESTORED: Final = KEPT_AT.encode(), SHARED_MEMORY_COPY.encode()
+"""The next attempt does not find these files where they were written."""
 _LOG: Final = re.compile(
     rb"\.(log(\.\d+)?|out|err|csv|tsv|jsonl|ndjson|wandb|pyc|lock|pid)$"
     rb"|tfevents[^/]*$|/(std(out|err)|([^/]*[_.-])?logs?([_.-][^/]*\.txt|\.txt)?)$"
@@ -50,7 +55,7 @@ _OF_MODELS: Final = re.compile(
 
 def may_be_checkpoint(path: bytes) -> bool:
     """Return whether a program could continue from the file at an absolute path."""
-    if _LOG.search(path) or _NO_STATE.search(path) or path.startswith(KEPT_AT.encode()):
+    if _LOG.search(path) or _NO_STATE.search(path) or path.startswith(_NOT_RESTORED):
         return False
     if is_temporary(path) or b"/." in path or _OF_RESULTS.search(path):
         return bool(
@@ -71,6 +76,32 @@ def has_checkpoint(layer: Node, *, since_ns: int = 0) -> bool:
         for path, node in files_in(layer)
         if node.mtime_ns >= since_ns
     )
+
+
+def keeps_up_with_work(files: Iterable[tuple[bytes, Node]], *, began_ns: int) -> bool:
+    """Return whether an attempt's checkpoints have followed its work, so that it may resume.
+
+    A program that resumes saves again and again, so less work follows its last checkpoint than has
+    led to it. A file that was written once at the start, such as a fitted scaler, fails that test.
+    So does a file that is not named as a checkpoint, once results have been written after it.
+
+    Args:
+        began_ns: when the attempt began, or 0 if that is unknown.
+    """
+    checkpoint_ns = written_ns = results_ns = 0
+    is_named = False
+    for path, node in files:
+        if not (stat.S_ISREG(node.mode) and node.size):
+            continue
+        written_ns = max(written_ns, node.mtime_ns)
+        if may_be_checkpoint(path):
+            checkpoint_ns = max(checkpoint_ns, node.mtime_ns, 1)
+            is_named = is_named or bool(_OF_MODELS.search(path) or _OF_PROGRESS.search(path))
+        elif _OF_RESULTS.search(path):
+            results_ns = max(results_ns, node.mtime_ns)
+    if not checkpoint_ns or (not is_named and results_ns > checkpoint_ns + SAME_MOMENT_NS):
+        return False
+    return written_ns - checkpoint_ns <= max(checkpoint_ns - began_ns, 0) + SAME_MOMENT_NS
 
 
 def replaced_files(earlier: Tree, present: Tree) -> Iterator[bytes]:

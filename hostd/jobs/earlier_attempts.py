@@ -8,10 +8,12 @@ from contextlib import suppress
 from typing import Final
 
 from hostd.agent.held_ends import RESTART_WAIT_S
-from hostd.fs.saving.merging import shrunk_files
+from hostd.errors import BlobMissingError
+from hostd.fs import Node
+from hostd.fs.saving.merging import files_in, shrunk_files
 from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
-from hostd.jobs.checkpoints import has_checkpoint, may_be_checkpoint
+from hostd.jobs.checkpoints import has_checkpoint, keeps_up_with_work, may_be_checkpoint
 from hostd.jobs.saving import SavingParts, shared_scope
 from hostd.model import VolumeMount
 from hostd.model.conflicts import conflicts_text, files_text
@@ -155,6 +157,9 @@ async def starts_over(
 
     A program that does not resume would do its work again on top of its own half-written results.
     Whoever reruns a job wants it to go on from its files, and Slurm's jobs expect that too.
+
+    An attempt gets all of the earlier files or none. With only its checkpoints, a program that does
+    resume would succeed without the results of the steps that it skips.
     """
     goes_on = job.terms.is_resumable or job.program.slurm is not None or row.follows_rerun
     if row.number == 1 or goes_on:
@@ -166,7 +171,71 @@ async def starts_over(
         return False  # Its shared directory stays as it is, and its other files belong to that.
     elif await live.refresh(shared.id) and not live.is_away(shared):
         return False  # A checkpoint may be among the files that cannot be saved.
-    return not await _has_saved_checkpoint(parts, job, layers, trusts_directory=shared is not None)
+    mounts = (each for each in job.program.mounts if isinstance(each, VolumeMount))
+    written = {each.volume_id for each in mounts if not each.read_only}
+    for volume_id in written - {shared.id if shared is not None else None}:
+        # A volume is never set back, so the other files must stay with a checkpoint in there.
+        if await _is_in_volume(parts, job, volume_id):
+            return False
+    newest = await parts.store.volumes.latest(shared.id) if shared is not None else None
+    return not await _saves_as_it_goes(parts, job, row, layers, newest.image_id if newest else None)
+
+
+async def _saves_as_it_goes(
+    parts: SavingParts,
+    job: JobRow,
+    row: JobAttemptRow,
+    layers: Sequence[ImageId],
+    directory: ImageId | None,
+) -> bool:
+    """Return whether the task's files have a checkpoint of a program that saves as it goes.
+
+    One attempt that has shown this is enough, since a later one may end long before its next save.
+    ``directory`` is the newest save of the shared directory.
+    """
+
+    async def files_of(own: Sequence[ImageId], shared: ImageId | None) -> list[tuple[bytes, Node]]:
+        found: list[tuple[bytes, Node]] = []
+        for each in own:
+            found += await _files_since(parts, each, since_us=0)
+        if shared:  # Its older files are the submitted ones.
+            found += await _files_since(parts, shared, since_us=job.submitted_at_us)
+        return found
+
+    attempts = await parts.store.jobs.attempts(job.id, row.position)  # A guest does not know them.
+    began_us = {each.number: each.began_at_us for each in attempts if each.began_at_us}
+    present = await files_of(layers, directory)
+    last_ns = max(began_us.values(), default=0) * 1_000
+    if await asyncio.to_thread(keeps_up_with_work, present, began_ns=last_ns):
+        return True
+    if not await asyncio.to_thread(_has_checkpoint_among, present):
+        return False
+    left = await parts.store.attempt_files.of(job.id, row.position)
+    for number in sorted({each.number for each in left} & began_us.keys())[::-1]:
+        ranks = [each for each in left if each.number == number]
+        try:
+            files = await files_of([e.layer for e in ranks if e.layer], ranks[0].shared)
+        except BlobMissingError:  # Only the task's present files must have lasted.
+            continue
+        if await asyncio.to_thread(keeps_up_with_work, files, began_ns=began_us[number] * 1_000):
+            return True
+    return False
+
+
+def _has_checkpoint_among(files: Sequence[tuple[bytes, Node]]) -> bool:
+    return any(node.size and may_be_checkpoint(path) for path, node in files)
+
+
+async def _files_since(
+    parts: SavingParts, image: ImageId, *, since_us: int
+) -> list[tuple[bytes, Node]]:
+    await parts.fs.have_index(image)
+
+    def read() -> list[tuple[bytes, Node]]:
+        files = files_in(view_of(parts.images, image).tree.root)
+        return [(path, node) for path, node in files if node.mtime_ns >= since_us * 1_000]
+
+    return await asyncio.to_thread(read)
 
 
 async def starting_over_notice(store: Store, job: JobRow, row: JobAttemptRow) -> str:
@@ -177,8 +246,8 @@ async def starting_over_notice(store: Store, job: JobRow, row: JobAttemptRow) ->
     )
     return (
         "this attempt starts from the submitted files, because the job is not --resumable and has"
-        f" saved no checkpoint; hostctl job get {job.task_id(row.position)} --attempt {number}"
-        " fetches the earlier files"
+        f" saved no recent checkpoint; hostctl job get {job.task_id(row.position)}"
+        f" --attempt {number} fetches the earlier files"
     )
 
 
@@ -194,29 +263,19 @@ async def may_have_checkpoint(
     return is_unsearched or await _has_saved_checkpoint(parts, job, layers)
 
 
-async def _has_saved_checkpoint(
-    parts: SavingParts, job: JobRow, layers: Sequence[ImageId], *, trusts_directory: bool = False
-) -> bool:
-    """``trusts_directory`` says that the newest save of the shared directory is all that counts."""
+async def _has_saved_checkpoint(parts: SavingParts, job: JobRow, layers: Sequence[ImageId]) -> bool:
     for layer in layers:
         if await _has_checkpoint(parts, layer, since_us=0):
             return True
     for mount in (each for each in job.program.mounts if not each.read_only):
-        if isinstance(mount, VolumeMount) and await _is_in_volume(
-            parts,
-            job,
-            mount.volume_id,
-            trusts_save=trusts_directory and mount.path == job.program.directory,
-        ):
+        if isinstance(mount, VolumeMount) and await _is_in_volume(parts, job, mount.volume_id):
             return True
     return False
 
 
-async def _is_in_volume(
-    parts: SavingParts, job: JobRow, volume_id: str, *, trusts_save: bool
-) -> bool:
+async def _is_in_volume(parts: SavingParts, job: JobRow, volume_id: str) -> bool:
     live = await parts.store.live_volumes.get(volume_id)
-    if live is not None and not (live.is_saved or trusts_save):
+    if live is not None and not live.is_saved:
         return True
     newest = await parts.store.volumes.latest(volume_id)
     if newest is None or newest.at_us < job.submitted_at_us:

@@ -262,6 +262,20 @@ def test_a_job_that_can_resume_goes_on_from_its_files(users, tmp_path, options, 
     assert rows_of(job, tmp_path) == 2
 
 
+@pytest.mark.parametrize("name", ["scaler.joblib", "model.pt"])
+def test_a_file_from_before_the_work_does_not_keep_the_rows(users, tmp_path, name):
+    script = f"echo 1 >{name}; echo row >>rows.txt; touch -d '1 hour' rows.txt"
+    job = users[0].finish("--no-files", "--retries", "2", f"{script}; [ $HOSTD_ATTEMPT = 3 ]")
+    assert rows_of(job, tmp_path) == 1
+
+
+def test_an_attempt_that_ends_before_its_next_checkpoint_loses_no_earlier_one(users, tmp_path):
+    script = """echo row >>rows.txt; [ $HOSTD_ATTEMPT = 1 ] && echo 1 >last.ckpt
+        [ $HOSTD_ATTEMPT = 2 ] && touch -d '1 hour' rows.txt; [ $HOSTD_ATTEMPT = 3 ]"""
+    job = users[0].finish("--no-files", "--retries", "2", "sh", "-c", script)
+    assert rows_of(job, tmp_path) == 3
+
+
 def test_a_rerun_goes_on_from_the_files(users, tmp_path):
     job = users[0].finish("--no-files", APPENDS, state="failed")
     users[0].run("job", "rerun", job.object_id)
