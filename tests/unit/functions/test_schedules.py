@@ -126,7 +126,7 @@ class Lab:
                     self.held or "waiting" not in states
                 ):
                     return
-                self.cluster.advance(1_000_000)
+                self.cluster.advance(0.01)
                 await asyncio.sleep(0.002)
 
     async def night(self, day, outcome="succeed"):
