@@ -192,6 +192,7 @@ def test_the_old_version_outlasts_a_broken_deploy_and_its_leader(
     assert answer() == b"0\n1\n"
     (tmp_path / "streams.py").write_text(APP + "assert hostd.is_local()\n")
     assert home.hostctl("deploy", str(tmp_path / "streams.py")).returncode == 10
+    home.hostctl("deploy", "--wait", "0", str(tmp_path / "streams.py"))  # Now it is published.
     try:
         for next_leader in (entry, home):
             let_lead(lab, next_leader)

@@ -114,7 +114,7 @@ def hers(daemon, people, tmp_path_factory):
     wanted = {"kind": "volume", "name": "hers", "create": "new", "is_private": True}
     volume = ada.ask("POST", "/objects", wanted)["id"]
     path.write_text(PROGRAM.format(name="hers", secret="hers", volume="hers", label="hers"))
-    done = ada.run("deploy", str(path), "--json")
+    done = ada.run("deploy", str(path), "--json", "--wait", "0")
     assert done.returncode == 0, done.stderr
     app = json.loads(done.stdout)["app"]
     functions = {each["name"]: each["id"] for each in app["functions"]}

@@ -193,7 +193,8 @@ def test_a_generated_label_never_takes_a_colleagues_address_and_is_kept(lab):
     def deploy(who, app, function, **web):
         spec = {"name": function, "image_id": image, "module": "m", "qualname": "f"}
         functions = [{**spec, "web": {"kind": "asgi", **web}}]
-        made = lab.ask(who, "POST", "/deployments", {"name": app, "functions": functions})
+        untested = {"name": app, "functions": functions, "wait_s": 0}  # The module does not exist.
+        made = lab.ask(who, "POST", "/deployments", untested)
         listed = lab.root("GET", "/endpoints")["items"]
         return next((e["id"], e["app_id"]) for e in listed if e["app_id"] == made["app"]["id"])
 

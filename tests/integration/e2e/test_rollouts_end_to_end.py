@@ -70,13 +70,18 @@ def test_a_version_that_does_not_start_is_reported_and_the_next_one_takes_over(
     assert ask() == "one"
 
     broken = program(CHAT.format(weights="/modle.bin", version="two"))
-    for _ in range(2):  # The second time, it is unchanged.
-        done = daemon.hostctl("deploy", str(broken))
-        assert done.returncode == 10, done.stderr
-        assert "version 2 of chat does not start" in done.stderr
-        assert "/modle.bin" in done.stderr
-    assert ask() == "one"
+    refused = daemon.hostctl("deploy", str(broken))
+    assert refused.returncode == 10, refused.stderr
+    assert "does not start, so version 1 stays" in refused.stderr
+    assert "/modle.bin" in refused.stderr
     version = hostd.Cls.from_name("chat", "Chat", client=daemon.client())().version
+    assert (ask(), version.remote()) == ("one", "one")
+
+    daemon.hostctl("deploy", "--wait", "0", str(broken))  # It is published without a test.
+    unchanged = daemon.hostctl("deploy", str(broken))
+    assert unchanged.returncode == 10, unchanged.stderr
+    assert "version 2 of chat does not start" in unchanged.stderr
+    assert ask() == "one"
     with pytest.raises(EnterError, match=r"modle\.bin"):
         version.remote()
     spawned = version.spawn()

@@ -360,7 +360,7 @@ def test_the_audit_log_names_an_endpoint_that_a_deploy_has_made_public(lab, name
         f"import hostd\napp = hostd.App({name!r})\n@app.function()\n"
         "@hostd.web_server(8000, requires_proxy_auth=False)\ndef page(): pass\n"
     )
-    lab.ada.run("deploy", "page.py")
+    lab.ada.run("deploy", "--wait", "0", "page.py")  # It starts no server.
     wanted = "public endpoints from none to page"
     wait_for("its event", lambda: wanted in str(lab.olga.json("events", "--about", name)))
     lab.ada.run("app", "stop", name, "--yes")

@@ -255,7 +255,9 @@ def hello():
 def test_deploy_tells_the_address_and_explain_why_it_does_not_answer(daemon, tmp_path):
     path = tmp_path / "lacking.py"
     path.write_text(LACKING)
-    done = daemon.hostctl("deploy", str(path))
+    refused = daemon.hostctl("deploy", str(path))
+    assert (refused.returncode, "needs FastAPI" in refused.stderr) == (10, True)
+    done = daemon.hostctl("deploy", "--wait", "0", str(path))
     name, url = done.stdout.splitlines()[-1].split()
     assert (done.returncode, name) == (0, "hello")
     status, _, body = fetch(url)
@@ -270,8 +272,9 @@ def test_no_other_copy_of_an_app_takes_the_address_of_the_deployed_one(urls, dae
     spec = {"name": "f", "image_id": image, "module": "m", "qualname": "f", "web": {"kind": "asgi"}}
     app = {"name": "twin", "functions": [spec]}
     ask("POST", "/api/v1/environments", {"name": "dev"})
-    deployed = ask("POST", "/api/v1/deployments", app)["app"]["id"]
-    elsewhere = ask("POST", "/api/v1/deployments", {**app, "environment": "dev"})["app"]["id"]
+    untested = {**app, "wait_s": 0}  # Its module does not exist.
+    deployed = ask("POST", "/api/v1/deployments", untested)["app"]["id"]
+    elsewhere = ask("POST", "/api/v1/deployments", {**untested, "environment": "dev"})["app"]["id"]
     served = ask("POST", "/api/v1/apps", app)["id"]
     ask("PUT", f"/api/v1/apps/{served}", app)
     found = ask("GET", "/api/v1/endpoints")["items"]
