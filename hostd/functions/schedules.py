@@ -94,7 +94,6 @@ class Schedules:
         self._starting = asyncio.Lock()
         """Held from reading the queue until its runs are recorded, so that a cancel finds them."""
         self._with_queue: set[FunctionId] = set()
-        durable.on_end = self._note_end
 
     def look(self) -> None:
         """Schedules were added or changed, or runs were queued."""
@@ -107,6 +106,7 @@ class Schedules:
 
     async def run(self) -> None:
         """Record what is due and start what waits, for ever."""
+        self._durable.on_end = self._note_end
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_repeat(self.record_all_due, self._changed))
             tasks.create_task(_repeat(self.start_waiting, self._may_start))
