@@ -45,3 +45,7 @@ class Affinity:
         if len(self._homes) > SESSIONS_MAX:
             self._homes.popitem(last=False)
         return home if len(home.in_flight) < pool.manner.inputs_max else free
+
+    def is_home(self, session: str, container: Container) -> bool:
+        """Return whether the requests of a session go to this container."""
+        return self._homes.get(session) == container.id

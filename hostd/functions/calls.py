@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.model import Retries
@@ -57,6 +57,11 @@ class InputPhase(StrEnum):
     PAUSED = "paused"
     ANSWERED = "answered"
     DROPPED = "dropped"
+
+
+PageRole = Literal["", "opening", "part", "stream", "socket"]
+"""What a browser's web request is to its page: the opening or reloading of it, an ordinary part of
+it, its stream of events, or its WebSocket. It is empty for all other calls."""
 
 
 class CallState(StrEnum):
@@ -250,6 +255,7 @@ class Call:
         "origin",
         "outcomes",
         "owner",
+        "page",
         "parent",
         "person",
         "phases_us",
@@ -290,6 +296,7 @@ class Call:
         """Durable or exclusive: attempts that may run long are recorded before they start."""
         self.session = ""
         """Of a web request; see ``affinity``."""
+        self.page: PageRole = ""
         self.person = ""
         """Who asks a served model. The calls of one person share a turn in the line."""
         self.caller = ""

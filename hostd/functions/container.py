@@ -26,6 +26,7 @@ class Container:
         "allocation",
         "begun_us",
         "begun_wall_us",
+        "browsers",
         "cancel_timer",
         "cancelled_us",
         "children",
@@ -89,6 +90,8 @@ class Container:
         self.inputs_done = 0
         self.has_succeeded = False
         """Its one input, of a single-use container: its age tells how long such work takes."""
+        self.browsers: set[str] = set()
+        """The sessions of the browsers whose pages it has served; see ``open_pages``."""
         self.is_closed = False
         """Takes no more inputs: it ends, or shall."""
         self.is_preempted = False

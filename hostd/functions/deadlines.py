@@ -59,6 +59,8 @@ class Deadlines:
             return
 
         def time_left_us(running: tuple[int, Input]) -> int:
+            if running[1].call.page in ("socket", "stream") and not container.is_closed:
+                return pool.timeout_us  # It lasts for as long as its page is open.
             begun_us = container.begun_us.get(running[0], container.head_us)
             return begun_us + running[1].paused_for_us(now_us) + pool.timeout_us - now_us
 

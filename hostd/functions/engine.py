@@ -42,6 +42,7 @@ from hostd.functions.failure_log import FailureLog
 from hostd.functions.fleet import Fleet
 from hostd.functions.models.probes import Probes
 from hostd.functions.nesting import Nesting
+from hostd.functions.open_pages import OpenPages, note_browser
 from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
 from hostd.functions.retrying import RetryPlacement, fill_batch
 from hostd.functions.rollouts import Rollouts
@@ -121,7 +122,8 @@ class Engine:
             logs=logs,
             allocator=allocator,
         )
-        self.rollouts = Rollouts(self.fleet, clock, timers, pump=self.pump)
+        self.pages = OpenPages(self.fleet, clock, timers, self.end_call)
+        self.rollouts = Rollouts(self.fleet, clock, timers, self.pages, pump=self.pump)
         self._retries = RetryPlacement(clock, timers, pump=self.pump)
         self._probes = Probes(clock, timers, self.answers, send=self._send, pump=self.pump)
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
@@ -271,6 +273,8 @@ class Engine:
             pool = pool.successor
         now_us = self._clock.monotonic_us()
         line = pool.line
+        if pool.web_methods and self.pages.kept_of(pool):
+            self.pages.place(pool, partial(self._send, now_us=now_us))
         if (old := pool.stand_in) is not None:
             take = partial(line.take_of, old.still_serves)
             while (container := old.free_container()) and (entry := take()):
@@ -317,6 +321,8 @@ class Engine:
         """Send an input to a free container, or to a better one. ``take`` fills its batch."""
         if entry.call.session:
             free = free.pool.affinity.choose(entry.call.session, free)
+            if entry.call.page:
+                note_browser(free, entry.call)
         container = self._retries.choose(entry, free) if entry.failed_in else free
         if container is None:
             return

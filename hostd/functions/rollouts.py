@@ -20,6 +20,7 @@ from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool, Trial
 from hostd.functions.failures import headline
 from hostd.functions.fleet import Fleet
+from hostd.functions.open_pages import OpenPages
 from hostd.model.apps import FailedStart
 from hostd.scheduler.timers import Timers
 
@@ -38,12 +39,14 @@ class Rollouts:
         fleet: Fleet,
         clock: Clock,
         timers: Timers,
+        pages: OpenPages,
         *,
         pump: Callable[[Pool], None],
     ) -> None:
         self._fleet = fleet
         self._clock = clock
         self._timers = timers
+        self._pages = pages
         self._pump = pump
 
     def retire(self, old: Pool, new: Pool | None, *, recreate: bool, reason: str) -> None:
@@ -52,6 +55,8 @@ class Rollouts:
         if new is None or recreate or old.limits.single_use or new.limits.single_use:
             for pool in pools:
                 self._close(pool, reason, recreate=recreate)
+            for container in self._pages.kept_of(old):
+                (self._fleet.stop if recreate else self._pages.end)(container, reason)
             if new is not None:
                 new.accepts_stand_in = False
             return
@@ -64,7 +69,7 @@ class Rollouts:
                 self._fleet.close_pool(pool, reason, spare=ready + _busy(pool))
                 pool.stuck_timer = None  # That has cancelled it, and it may be needed again.
             else:
-                self._close(pool, reason, recreate=False)
+                self._close(pool, reason, recreate=False, keeps_pages=True)
 
     def put_on_trial(self, new: Pool) -> None:
         """Let a version that replaces containers start one, unless it has done so already."""
@@ -84,7 +89,7 @@ class Rollouts:
             return
         if (pool.ready and not pool.starting) or not self._is_of_use(old, pool):
             pool.stand_in = None
-            self._close(old, REPLACED, recreate=False)
+            self._close(old, REPLACED, recreate=False, keeps_pages=True)
         elif pool.ready and (most := pool.limits.max_containers) is not None:
             for _ in range(min(old.ready + pool.ready - most, old.ready)):
                 self._end_one(old, REPLACED)
@@ -125,15 +130,14 @@ class Rollouts:
     def _end_one(self, old: Pool, reason: str) -> None:
         """End the ready container that has the fewest inputs, after it has answered them."""
         ready = (each for each in old.containers.values() if each.is_ready)
-        container = min(ready, key=lambda each: len(each.in_flight))
-        end = self._fleet.drain if container.in_flight else self._fleet.stop
-        end(container, reason)
+        self._pages.end(min(ready, key=lambda each: len(each.in_flight)), reason)
 
-    def _close(self, pool: Pool, reason: str, *, recreate: bool) -> None:
-        busy = [] if recreate else _busy(pool)
+    def _close(self, pool: Pool, reason: str, *, recreate: bool, keeps_pages: bool = False) -> None:
+        kept = self._pages.keep(pool, reason) if keeps_pages else []
+        busy = [] if recreate else [each for each in _busy(pool) if each not in kept]
         for container in busy:
-            self._fleet.drain(container, reason)
-        self._fleet.close_pool(pool, reason, spare=busy)
+            self._pages.end(container, reason)
+        self._fleet.close_pool(pool, reason, spare=busy + kept)
 
 
 def _busy(pool: Pool) -> list[Container]:

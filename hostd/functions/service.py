@@ -31,7 +31,7 @@ from hostd.functions import failures, secret_changes, tuning
 from hostd.functions.adoption import is_same
 from hostd.functions.apps import App
 from hostd.functions.attempts import Attempts
-from hostd.functions.calls import Call, InputPhase
+from hostd.functions.calls import Call, InputPhase, PageRole
 from hostd.functions.credit import Credit, Flow
 from hostd.functions.dispatch import Pool
 from hostd.functions.endpoints import Endpoints
@@ -532,6 +532,7 @@ class Scheduler:
         yielded: int = 0,
         is_list: bool = False,
         session: str = "",
+        page: PageRole = "",
         person: str = "",
         asked_from: str = "",
         owner: str | None = None,
@@ -549,6 +550,7 @@ class Scheduler:
             yielded: how many values of that call's generator its caller has.
             is_list: all its inputs exist already, so they need the same versions of volumes.
             session: calls of the same one prefer the same container.
+            page: what a browser's web request is to its page.
             person: who asks a served model. The model's owner still owns the call.
             asked_from: the container from which that person asks.
             owner: None: that of its parent, else of the function's app.
@@ -588,6 +590,9 @@ class Scheduler:
         )
         call.origin, call.session = origin or call_id, session
         call.version, call.on_begun = version, on_begun
+        call.page = page
+        if page == "opening":
+            engine.pages.move_on(call)
         call.yielded_before, call.person = yielded, person
         call.floors = engine.floors_of(pool) if is_list else None
         if asked_from and pool.users.note(

@@ -15,7 +15,7 @@ import resource
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import takewhile
 from typing import Any, cast
 from weakref import WeakValueDictionary
@@ -271,20 +271,29 @@ class Listener:
 
     async def start(self, address: str) -> None:
         """Listen at ``host:port``; OSError."""
+        await self.add(address)
+        self._sweep()
+
+    async def add(self, address: str) -> None:
+        """Listen at a further ``host:port``, within the same bounds; OSError."""
+        loop = asyncio.get_running_loop()
         name, _, port = address.rpartition(":")
-        places = await asyncio.get_running_loop().getaddrinfo(
+        places = await loop.getaddrinfo(
             name.strip("[]") or None, int(port), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-        try:
-            for family, _, _, _, place in dict.fromkeys(places):
-                listening = socket.create_server(place, family=family, backlog=BACKLOG)
-                listening.setblocking(False)
-                self._sockets.append(listening)
-                self.addresses.append(listening.getsockname()[:2])
-        except OSError:
-            await self.close()
-            raise
-        self._sweep()
+        with ExitStack() as on_failure:
+            made = [
+                on_failure.enter_context(
+                    socket.create_server(place, family=family, backlog=BACKLOG)
+                )
+                for family, _, _, _, place in dict.fromkeys(places)
+            ]
+            on_failure.pop_all()
+        for listening in made:
+            listening.setblocking(False)
+            self._sockets.append(listening)
+            self.addresses.append(listening.getsockname()[:2])
+            loop.add_reader(listening.fileno(), self._accept, listening)
 
     async def close(self) -> None:
         """Stop listening; the server ends the connections that it has."""

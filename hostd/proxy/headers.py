@@ -43,13 +43,20 @@ def end_to_end(headers: MultiMapping[str], drop: Container[str] = ()) -> Headers
 
 
 def drop_cookies(headers: Headers, *names: str) -> Headers:
-    """Remove these cookies from the headers of a request or an answer, and return the headers."""
+    """Remove the cookies whose names end with one of these, and return the headers.
+
+    The headers may be those of a request or of an answer.
+    """
+
+    def is_kept(cookie: str) -> bool:
+        return not cookie.partition("=")[0].strip().endswith(names)
+
     for line in headers.popall("Cookie", ()):
-        kept = [each for each in line.split(";") if each.partition("=")[0].strip() not in names]
+        kept = [each for each in line.split(";") if is_kept(each)]
         if text := ";".join(kept).strip():
             headers.add("Cookie", text)
     for line in headers.popall("Set-Cookie", ()):
-        if line.partition("=")[0].strip() not in names:
+        if is_kept(line):
             headers.add("Set-Cookie", line)
     return headers
 

@@ -18,6 +18,7 @@ from hostd.sdk.marks import (
     parameter,
     refuse_bare,
     with_notes,
+    with_web_concurrency,
 )
 from hostd.sdk.naming import as_name, class_name, function_name, is_from_prompt
 from hostd.sdk.objects import Shareable
@@ -252,7 +253,7 @@ class App(Shareable):
                 app=self,
                 name=function_name(plain, name, serialized=serialized),
                 image=image,
-                fields=with_notes(fields, plain, getattr(raw, "fields", {})),
+                fields=with_web_concurrency(with_notes(fields, plain, getattr(raw, "fields", {}))),
                 is_generator=is_generator,
                 is_serialized=serialized or is_from_prompt(plain),
                 includes_source=includes,

@@ -12,7 +12,7 @@ import threading
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked
 from hostd.sdk.function import Function
-from hostd.sdk.marks import Method, check_sharing, own_notes, with_notes
+from hostd.sdk.marks import Method, check_sharing, own_notes, with_notes, with_web_concurrency
 from hostd.sdk.service import (
     Service,
     encoded,
@@ -360,7 +360,7 @@ def class_fields(user_class: type, fields: dict[str, object]) -> dict[str, objec
             f"class {name} has no method that can be called", hint="@hostd.method() makes one"
         )
     found = with_notes(fields, user_class, batches[0] if batches else {})
-    found.update(is_class=True, methods=known)
+    found = with_web_concurrency({**found, "is_class": True, "methods": known})
     check_sharing(f"class {name}", found, streams=any(map(streams, methods.values())))
     required = [
         key for key, each in parameters_of(user_class).items()

@@ -58,6 +58,8 @@ HOOK = "_hostd_hook"
 OWNER = "_hostd_owner"
 """The attribute of a user's object that leads to its ``Obj``."""
 INPUTS_MAX = 1_000
+WEB_INPUTS_TARGET = 100
+"""Another container of a web app starts when each has so many requests."""
 BATCH_WAIT_MS_MAX = 600_000
 
 
@@ -310,6 +312,20 @@ def own_notes(raw: object) -> dict[str, object]:
 def with_notes(fields: dict[str, object], raw: object, own: dict[str, object]) -> dict[str, object]:
     """The fields of a function or class with what the decorators below said."""
     return {**fields, **own_notes(raw), **own}
+
+
+def with_web_concurrency(fields: dict[str, Any]) -> dict[str, object]:
+    """Let a container of web apps take many requests at once, unless its author has chosen.
+
+    A page makes many requests together, and expects one process to answer them all. A class that
+    has other methods too is left alone, because those may not expect to run side by side.
+    """
+    webs = [each["web"] for each in fields.get("methods", ())] or [fields.get("web")]
+    has_only_apps = all(each and each["kind"] != "fastapi" for each in webs)
+    has_chosen = "inputs_max" in fields or fields.get("single_use") or fields.get("batch_size_max")
+    if has_chosen or not has_only_apps:
+        return fields
+    return {**fields, "inputs_max": INPUTS_MAX, "inputs_target": WEB_INPUTS_TARGET}
 
 
 def check_sharing(name: str, fields: dict[str, object], *, streams: bool) -> None:

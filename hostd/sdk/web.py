@@ -75,7 +75,7 @@ def wsgi_app(
 def web_server(
     port: int,
     *,
-    startup_timeout: float = 5.0,
+    startup_timeout: float = 120.0,
     health_path: str | None = None,
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,

@@ -57,8 +57,10 @@ def curl(lab, path, *options):
     return subprocess.check_output([*command, url], text=True, timeout=120)
 
 
-def test_a_link_of_one_host_gives_a_cookie_at_another(lab, tmp_path):
-    assert curl(lab, lab.link_path, *AS_TAB, "-L", "-c", tmp_path / "jar") == "cookie: none"
+def test_a_link_of_one_host_gives_a_cookie_at_the_endpoints_own_port_of_another(lab, tmp_path):
+    options = ("-L", "-c", tmp_path / "jar", "-w", " at %{url_effective}")
+    said = curl(lab, lab.link_path, *AS_TAB, *options)
+    assert re.fullmatch(rf"cookie: none at https://{lab.address(2)}:17\d\d\d/", said)
 
 
 def test_a_tab_is_sent_to_the_web_ui_of_the_host_that_it_has_reached(lab):

@@ -7,6 +7,7 @@ client has reached. That host also asks whether a credential still holds while i
 from __future__ import annotations
 
 import math
+import re
 from dataclasses import dataclass, replace
 
 import msgspec
@@ -22,9 +23,11 @@ from hostd.api.gateway.web_access import Credential, EndpointAccess
 from hostd.api.gateway.web_browsers import (
     BY_PATH,
     LOCAL_ZONE,
+    SHARED,
     Browser,
+    Moving,
     Place,
-    to_own_name,
+    to_own_origin,
     to_sign_in,
     with_cookie,
 )
@@ -42,6 +45,7 @@ from hostd.peer.pace import FailedSignIns
 
 ENDED = frozenset({"container_exited", "out_of_memory"})
 """Errors that are a broken upstream to a client of HTTP."""
+_LABEL_IN_PATH = re.compile(rf"{BY_PATH}([^/?]*)")
 
 
 class Head(msgspec.Struct, frozen=True):
@@ -59,6 +63,8 @@ class Head(msgspec.Struct, frozen=True):
     browser: Browser | None
     container_id: str = ""
     """The host that was reached knows that the request comes from this container."""
+    port_label: str = ""
+    """The request has arrived at the own port of the endpoint with this label."""
 
     @classmethod
     def of(cls, request: web.BaseRequest, browser: Browser | None, *, is_repeat: bool) -> Head:
@@ -102,6 +108,9 @@ class Answered(msgspec.Struct, frozen=True, tag="answered"):
         return web.Response(status=self.status, body=self.body, headers=self.headers)
 
 
+Decision = Admitted | Answered | Moving
+
+
 class WebAdmission:
     """Admits the requests for web endpoints. Its public methods work on any host."""
 
@@ -125,14 +134,14 @@ class WebAdmission:
         self._sign_ins = sign_ins
         self._rates = RateLimits()
         self._access = EndpointAccess(rights.identities, dispatcher)
-        self._admit = Question("web.admit", Head, Admitted | Answered, self._decide)
+        self._admit = Question("web.admit", Head, Decision, self._decide)
         self._holds = Question("web.holds", Shown, bool, self._holds_here)
         self._opens = Question("web.opens", Credential, bool, self._access.opens)
         leader.offer(self._opens)
         leader.offer(self._admit)
         leader.offer(self._holds)
 
-    async def admit(self, head: Head) -> Admitted | Answered:
+    async def admit(self, head: Head) -> Decision:
         """Return the leader's decision; ConnectionError if there is no leader."""
         return await self._leader.ask(self._admit, head)
 
@@ -155,7 +164,7 @@ class WebAdmission:
     async def _holds_here(self, shown: Shown) -> bool:
         return await shown.holds(self._identities)
 
-    async def _decide(self, head: Head) -> Admitted | Answered:
+    async def _decide(self, head: Head) -> Decision:
         place = self._find(head)
         if isinstance(place, Answered):
             return place
@@ -171,9 +180,11 @@ class WebAdmission:
         shown = None
         if endpoint.spec.requires_proxy_auth:
             decision = await self._let_in(head, place)
-            if isinstance(decision, Answered):
+            if not isinstance(decision, Credential):
                 return decision
             shown = decision
+        elif endpoint.spec.kind != "fastapi" and (moved := self._move(head, place)):
+            return moved
         if endpoint.pool.queued >= WAITING_MAX:
             raise ResourceExhaustedError(f"{WAITING_MAX} requests wait for {endpoint.name} already")
         if (rate := endpoint.spec.rate_limit) is not None and not head.is_repeat:
@@ -185,7 +196,14 @@ class WebAdmission:
         prefix = f"{place.prefix}{MARK}{place.random_part}" if place.random_part else place.prefix
         return Admitted(endpoint.reference, place.target, prefix, shown, authorization)
 
-    async def _let_in(self, head: Head, place: Place) -> Credential | Answered:
+    def _move(self, head: Head, place: Place) -> Answered | Moving | None:
+        """Return what leads a browser that opens a page to the endpoint's own origin, if any."""
+        if head.browser is None or not head.browser.is_navigation or head.is_repeat:
+            return None
+        way = to_own_origin(head.browser, place, self._config.web.domain)
+        return Answered(303, headers=way) if isinstance(way, dict) else way
+
+    async def _let_in(self, head: Head, place: Place) -> Credential | Answered | Moving:
         """Return the credential that opens a private endpoint, or what is answered instead."""
         browser = head.browser
         denial: PermissionDeniedError | None = None
@@ -200,9 +218,10 @@ class WebAdmission:
             is_link = credential.kind == "pass" and not credential.site
             if not (is_link and browser is not None and browser.is_navigation):
                 return credential
+            if moved := self._move(head, place):
+                return moved
             passes = EndpointPasses(self._identities, credential.app_id, credential.label)
-            moved = to_own_name(browser, place, self._config.web.domain)
-            if headers := moved or with_cookie(browser, place, passes):
+            if headers := with_cookie(browser, place, passes):
                 return Answered(303, headers=headers)
         if denial is None:
             await head.offer.note_as_wrong(self._sign_ins)
@@ -258,18 +277,32 @@ class WebAdmission:
         if not path.startswith("/"):
             return plain(400, "the request names no path")
         path = _with_one_slash(path)
+        if head.port_label:
+            port = head.browser.port if head.browser is not None else ""
+            return self._at_own_origin(head, head.port_label, path, f"{name}{port}")
         if "." in name and self._config.web.allows(name) and self._dispatcher.endpoints.find(name):
             return self._place(name, path, "", name)
         named, _, zone = name.partition(".")
         if domain and zone == domain:
             return self._place(named, path, "", name)
+        if zone == LOCAL_ZONE:
+            return self._at_own_origin(head, named, path, name)
+        return self._by_path(head, path, "")
+
+    def _at_own_origin(self, head: Head, label: str, path: str, own_name: str) -> Place | Answered:
+        """The app is at the root there, and below its path too, with which it may be set up."""
+        asked = _LABEL_IN_PATH.match(path)
+        if asked is None or self._dispatcher.endpoints.find(asked[1]) is None:
+            return self._place(label, path, "", own_name)
+        if asked[1] != label:  # No other app's page may have this origin.
+            return plain(404, f"only the web endpoint {label} answers at this address")
+        return self._by_path(head, path, own_name)
+
+    def _by_path(self, head: Head, path: str, own_name: str) -> Place | Answered:
         if not path.startswith(BY_PATH):
             return plain(404, "web endpoints are at /web/<label>/")
         path, question, query = path.partition("?")
         label, slash, rest = path[len(BY_PATH) :].partition("/")
-        own_name = name if zone == LOCAL_ZONE else ""
-        if own_name and named != label:  # No other app's page may have this origin.
-            return plain(404, f"only the web endpoint {named} answers at this name")
         if not slash and head.follows_redirects:
             return Answered(308, headers={"Location": f"{BY_PATH}{label}/{question}{query}"})
         target = f"/{rest.removeprefix('/')}{question}{query}"
@@ -279,13 +312,20 @@ class WebAdmission:
         endpoint = self._dispatcher.endpoints.find(label)
         if endpoint is None:
             return plain(404, f"there is no web endpoint {label}")
-        if (marked := MARKED.match(target)) is None:
-            return Place(endpoint, target, prefix, own_name)
-        rest = _with_one_slash(target[marked.end() :])
-        place = Place(endpoint, rest if rest.startswith("/") else f"/{rest}", prefix, own_name)
-        if "." in marked[1]:
-            return replace(place, code=marked[1])
-        return replace(place, random_part=marked[1])
+        place = _without_mark(Place(endpoint, target, prefix, own_name))
+        # The code of a link follows the word with which a browser stays at the shared origin.
+        return _without_mark(place) if place.random_part == SHARED else place
+
+
+def _without_mark(place: Place) -> Place:
+    """Take the code of a link, or the site of a cookie, off the beginning of a place's target."""
+    if (marked := MARKED.match(place.target)) is None:
+        return place
+    rest = _with_one_slash(place.target[marked.end() :])
+    place = replace(place, target=rest if rest.startswith("/") else f"/{rest}")
+    if "." in marked[1]:
+        return replace(place, code=marked[1])
+    return replace(place, random_part=marked[1])
 
 
 def _with_one_slash(path: str) -> str:

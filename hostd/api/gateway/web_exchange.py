@@ -27,8 +27,10 @@ from hostd.api.auth.endpoint_passes import PASS_COOKIE
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import WEB_PING_S
 from hostd.api.gateway.web_leader import Asker, LeaderLostError, WebCall, WebLeader
+from hostd.api.gateway.web_pages import PAGE_COOKIE
 from hostd.carrier.client import Carrier
 from hostd.errors import ConnectionError, Error, from_problem, to_problem
+from hostd.functions.calls import PageRole
 from hostd.ids import CallId, FunctionId, HostId, new_id
 from hostd.model import OutputStatus
 from hostd.proxy import (
@@ -42,9 +44,9 @@ from hostd.proxy import (
 )
 
 AFFINITY_COOKIE = "hostd_affinity"
-"""An app sets this cookie to name the session of a browser, which sends no header for that."""
+"""An app may set this cookie to name a session itself."""
 GRADIO_ROUTES = "/gradio_api/"
-"""Gradio keeps uploads and its queue in one process, and its clients cannot name our session."""
+"""Gradio keeps uploads and its queue in one process, and its Python client names no session."""
 SERVER_DEATHS_MAX = 2
 """So often a request goes to the next container when it has found a server dead."""
 END_WAIT_S = 2.0
@@ -119,6 +121,7 @@ class Exchange:
         *,
         session: str,
         asker: Asker | None = None,
+        page: PageRole = "",
     ) -> None:
         """Prepare a request.
 
@@ -128,6 +131,7 @@ class Exchange:
             small: the whole request, when it may go with the input.
             session: see ``session_of``.
             asker: who asks, if the function is a served model.
+            page: what the request is to a browser's page.
         """
         self._client = client
         self._function_id = function_id
@@ -135,6 +139,7 @@ class Exchange:
         self._small = small
         self._session = session
         self._asker = asker
+        self._page = page
         loop = asyncio.get_running_loop()
         self._ended: asyncio.Future[Error | None] = loop.create_future()
         self._begun: asyncio.Future[None] = loop.create_future()
@@ -165,7 +170,9 @@ class Exchange:
 
     def _call(self) -> None:
         payload = _arguments(self._key, self._small)
-        call = WebCall(self.call_id, self._function_id, payload, self._session, self._asker)
+        call = WebCall(
+            self.call_id, self._function_id, payload, self._session, self._asker, self._page
+        )
         self._client.leader.call(call, self, self._lose_leader)
 
     def _lose_leader(self) -> None:
@@ -290,12 +297,13 @@ class Exchange:
         self._begin()
 
 
-def session_of(request: web.BaseRequest) -> str:
-    """A short name of the sticky session that a request names; empty: none."""
+def session_of(request: web.BaseRequest, browser_id: str = "") -> str:
+    """Return a short name of a request's sticky session, or an empty one if it has none."""
     headers = request.headers
     name = headers.get("Hostd-Session-Id") or headers.get("Modal-Session-Id")
     if not name and AFFINITY_COOKIE in headers.get("Cookie", ""):
         name = request.cookies.get(AFFINITY_COOKIE)
+    name = name or browser_id
     if not name and GRADIO_ROUTES in request.raw_path:
         name = seen_from(request)
     # Not hash(): every host must give a session the same name.
@@ -334,6 +342,6 @@ def forwarded(headers: MultiMapping[str], drop: frozenset[str] = frozenset()) ->
     """Headers that go on to the other side.
 
     The web UI's cookie belongs to this host name, whatever the port: it never reaches an app, and
-    no app sets it. Neither does the cookie that lets a browser into an endpoint.
+    no app sets it. The same holds for the cookies that name a browser and let it into endpoints.
     """
-    return drop_cookies(end_to_end(headers, drop), COOKIE, PASS_COOKIE)
+    return drop_cookies(end_to_end(headers, drop), COOKIE, PASS_COOKIE, PAGE_COOKIE)

@@ -24,6 +24,7 @@ from hostd.errors import (
     to_problem,
 )
 from hostd.functions import Scheduler
+from hostd.functions.calls import PageRole
 from hostd.functions.ports import CallSink
 from hostd.ids import CallId, FunctionId, HostId
 from hostd.model import OutputStatus
@@ -62,6 +63,7 @@ class WebCall(msgspec.Struct, frozen=True):
     payload: bytes
     session: str
     asker: Asker | None = None
+    page: PageRole = ""
 
 
 class _Output(msgspec.Struct, frozen=True, tag="output"):
@@ -215,6 +217,7 @@ class WebLeader:
             "unary",
             sink,
             session=call.session,
+            page=call.page,
             person=asker.person,
             asked_from=asker.container_id,
         )

@@ -2,7 +2,7 @@
 
 A port of its own, so that no page that a user serves shares an origin with the API or the UI.
 Endpoints are at their custom domains, at ``<label>.<web.domain>`` and at ``/web/<label>/``; those
-by path share one origin among themselves, which ``web_browsers`` takes into account.
+by path share one origin among themselves, so ``web_browsers`` moves a browser to one of its own.
 
 A response that has not begun after ``web.redirect_after_s`` is answered with 303 and an address
 where it can be fetched: proxies and browsers give up on requests that are silent for minutes. Such
@@ -12,6 +12,7 @@ a request waits PARKED_S for somebody who asks again.
 from __future__ import annotations
 
 import asyncio
+import re
 import ssl
 from collections.abc import Coroutine
 from contextlib import suppress
@@ -33,8 +34,16 @@ from hostd.api.auth.proxy_auth import drop_tokens
 from hostd.api.forwarding import SET_BY_HOSTS, Forwarder
 from hostd.api.gateway.custom_domains import serve_challenges
 from hostd.api.gateway.model_gate import ModelGate
-from hostd.api.gateway.web_admission import Admitted, Answered, Head, WebAdmission, plain, problem
-from hostd.api.gateway.web_browsers import Browsers
+from hostd.api.gateway.web_admission import (
+    Admitted,
+    Answered,
+    Decision,
+    Head,
+    WebAdmission,
+    plain,
+    problem,
+)
+from hostd.api.gateway.web_browsers import BY_PATH, Browsers, Moving, drop_oldest_passes
 from hostd.api.gateway.web_exchange import (
     Exchange,
     SmallResponse,
@@ -44,6 +53,8 @@ from hostd.api.gateway.web_exchange import (
     small_request,
 )
 from hostd.api.gateway.web_leader import LEADERS_MAX, LeaderLostError
+from hostd.api.gateway.web_pages import PageRequest
+from hostd.api.gateway.web_ports import PROBE, WebPorts, answer_probe
 from hostd.api.gateway.web_relay import relayed_container, relayed_from
 from hostd.api.gateway.workspace_gate import WorkspaceGate
 from hostd.carrier.client import Identity
@@ -67,6 +78,8 @@ PARKED_S = 600.0
 SMALL_BYTES = 64 * 1024
 """A body of known length up to this goes out with its head, in one write."""
 SHUTDOWN_TIMEOUT_S = 2.0
+_PAGE = web.RequestKey("page", PageRequest)
+_PREFIX = web.RequestKey("prefix", str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +127,7 @@ class WebServer:
         self._parked: dict[str, Parked] = {}
         self._access = OpenAccess(identities)
         self._listeners: list[Listener] = []
+        self._ports = WebPorts(config.data_dir / "web-ports.json")
         self._tasks: asyncio.TaskGroup | None = None
         server = web.Server(
             self._serve, handler_cancellation=True, access_log=None, auto_decompress=False
@@ -153,6 +167,7 @@ class WebServer:
         # The carrier speaks TLS with the clients, so that it can take over their long answers.
         secure, address = Securing(self._client.carrier, self._identity), self._config.web.listen
         self._listeners += [await _listen(self._runner, "web.listen", address, context, secure)]
+        await self._ports.start(self._listeners[-1], address)
 
     def _identity(self) -> Identity:
         return Identity("web", {**self._certificates.pems, "": self._tls.pem})
@@ -171,7 +186,10 @@ class WebServer:
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request; an error before the app's own answer becomes a problem document."""
-        if self._workspaces.takes(request):
+        if label := self._ports.label_of(request):
+            if request.raw_path.startswith(PROBE):
+                return answer_probe(request, label)
+        elif self._workspaces.takes(request):
             return await self._workspaces.answer(request)
         try:
             if request.body_exists and _is_small(request):
@@ -208,10 +226,16 @@ class WebServer:
             welcome(request, is_signed_in=False)
             return await self._forwarder.forward(request, home, target="web")
         place = await self._admit(request, is_repeat=again is not None)
+        if isinstance(place, Moving):
+            return await self._ports.move(request, place)
         if isinstance(place, Answered):
             if place.status == 404 and self._models.takes(request):
                 return await self._models.answer(request, self._client)
-            return place.response()
+            response = place.response()
+            if "Set-Cookie" in place.headers:
+                drop_oldest_passes(request, response)
+            return response
+        request[_PAGE], request[_PREFIX] = PageRequest.of(request), place.prefix
         welcome(request, is_signed_in=place.shown is not None)
         with self._access.during(request, self._admission.claim(place.shown)):
             if again is not None:
@@ -220,8 +244,12 @@ class WebServer:
                 return await self._websocket(request, place)
             return await self._http(request, place)
 
-    async def _admit(self, request: web.BaseRequest, *, is_repeat: bool) -> Admitted | Answered:
-        head = Head.of(request, self._browsers.describe(request), is_repeat=is_repeat)
+    async def _admit(self, request: web.BaseRequest, *, is_repeat: bool) -> Decision:
+        label = self._ports.label_of(request)
+        browser = self._browsers.describe(request, is_own_port=bool(label))
+        head = Head.of(request, browser, is_repeat=is_repeat)
+        if label:
+            head = replace(head, port_label=label)
         if head.environment is not None:
             head = replace(head, container_id=relayed_container(request))
         place = await self._admission.admit(head)
@@ -231,6 +259,11 @@ class WebServer:
             return await self._admission.admit(replace(head, container_id=container_id))
         return place
 
+    def _exchange(self, request: web.BaseRequest, place: Admitted, small: bytes = b"") -> Exchange:
+        page = request[_PAGE]
+        session = session_of(request, page.browser_id)
+        return Exchange(self._client, place.reference, small, session=session, page=page.role)
+
     async def _http(self, request: web.BaseRequest, place: Admitted) -> web.StreamResponse:
         headers = _request_headers(self._identities, self._credentials, request, place)
         body, small = await body_of(request), b""
@@ -238,7 +271,7 @@ class WebServer:
         is_direct = self._cluster.leads and _is_small(request)
         if is_direct and not isinstance(body, aiohttp.StreamReader):
             small = small_request(request.method, place.target, headers, body or b"")
-        exchange = Exchange(self._client, place.reference, small, session=session_of(request))
+        exchange = self._exchange(request, place, small)
         if small:
             try:
                 whole = await exchange.response_within(self._config.web.redirect_after_s or None)
@@ -306,7 +339,7 @@ class WebServer:
     # --- WebSockets -------------------------------------------------------------------------------
 
     async def _websocket(self, request: web.BaseRequest, place: Admitted) -> web.StreamResponse:
-        exchange = Exchange(self._client, place.reference, session=session_of(request))
+        exchange = self._exchange(request, place)
         headers = _request_headers(self._identities, self._credentials, request, place)
         is_refused = False
         try:
@@ -381,21 +414,34 @@ def _request_headers(
 async def _pass_on(request: web.BaseRequest, answer: aiohttp.ClientResponse) -> web.StreamResponse:
     """The app's response to the client, piece by piece."""
     headers = forwarded(answer.headers)
-    _hide_address(request, headers)
+    _adapt(request, headers)
     if 0 < (answer.content_length or 0) <= SMALL_BYTES and request.method != "HEAD":
         body = await answer.read()
         return web.Response(status=answer.status, reason=answer.reason, headers=headers, body=body)
     return await pass_answer(request, answer, headers, stall_s=stall_limit_of(request))
 
 
-def _hide_address(request: web.BaseRequest, headers: CIMultiDict[str]) -> None:
-    """Keep a page from telling others the secret part of its path (``web_browsers``)."""
+def below_prefix(location: str, prefix: str, host: str) -> str:
+    """Return where a redirect leads, for an app that does not know the prefix of its path."""
+    found = re.fullmatch(rf"((?:https?:)?//{re.escape(host)})?(/(?!/).*)", location, re.IGNORECASE)
+    if found is None or found[2].startswith(BY_PATH):
+        return location
+    return f"{found[1] or ''}{prefix}{found[2]}"
+
+
+def _adapt(request: web.BaseRequest, headers: CIMultiDict[str]) -> None:
+    """Fit the headers of an app's response to the way by which its request has come."""
+    if (prefix := request[_PREFIX]) and "Location" in headers:
+        headers["Location"] = below_prefix(headers["Location"], prefix, request.host)
+    if cookie := request[_PAGE].new_cookie:
+        headers.add("Set-Cookie", cookie)
+    # This keeps a page from telling others the secret part of its path (``web_browsers``).
     if MARK in request.raw_path and headers.get("Referrer-Policy") != "no-referrer":
         headers["Referrer-Policy"] = "origin"
 
 
 def _whole(request: web.BaseRequest, small: SmallResponse) -> web.Response:
-    _hide_address(request, small.headers)
+    _adapt(request, small.headers)
     return web.Response(
         status=small.status, reason=small.reason, headers=small.headers, body=small.body
     )

@@ -117,7 +117,8 @@ def scope_of(request, kind):
         "asgi": VERSIONS,
         "http_version": "1.1",
         "path": request.prefix + request.path,
-        "raw_path": request.prefix.encode("latin-1") + request.raw_path,
+        # As received, without the prefix: apps that route by it, as Datasette does, know no prefix.
+        "raw_path": request.raw_path,
         "root_path": request.prefix,
         "query_string": request.query,
         "headers": request.headers,

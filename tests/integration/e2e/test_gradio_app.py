@@ -51,9 +51,9 @@ def daemon(tmp_path_factory):
 
 
 def visit(browser, origin, number):
-    """Open the page as if from a laptop of its own, and upload a file."""
-    page = browser.new_page(extra_http_headers={"X-Forwarded-For": f"192.0.2.{number}"})
-    page.route(lambda url: not url.startswith(origin), lambda route: route.abort())  # Its fonts.
+    """Open the page in a browser of its own, and upload a file."""
+    page = browser.new_page()
+    page.route(re.compile("^https:"), lambda route: route.abort())  # Its fonts.
     page.goto(f"{origin}/web/demo/")
     file = {"name": "notes.txt", "mimeType": "text/plain", "buffer": b"file-%d" % number}
     page.locator("input[type=file]").set_input_files(file)

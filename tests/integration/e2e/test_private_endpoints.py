@@ -234,7 +234,7 @@ def test_a_printed_link_lets_a_browser_in_and_leaves_its_address(lab, browser):
     page = lab.tab(browser)
     page.goto(lab.printed)
     assert seen_by_app(page)["app"] == "board"
-    assert page.url == f"http://board-page.localhost:{lab.port}/web/board-page/"
+    assert page.url == f"http://board-page.localhost:{lab.port}/"
 
 
 def test_the_web_ui_leads_a_signed_in_browser_in(lab, browser):
@@ -260,26 +260,48 @@ def test_a_cookie_ends_with_the_token_behind_the_session(lab, browser):
     assert page.evaluate("fetch('.').then((r) => r.status)") == 401
 
 
-def test_another_apps_page_cannot_use_the_cookie(lab, browser):
+@pytest.mark.parametrize("name", ["127.0.0.1", "lab.test"])
+def test_another_apps_page_cannot_use_the_cookie(lab, browser, name):
     page = lab.tab(browser)
-    page.goto(lab.printed)
-    seen_by_app(page)
+    page.goto(lab.printed.replace("127.0.0.1", name))
+    assert seen_by_app(page)["path"] == "/"
     private = page.url
-    page.goto(f"{lab.web}/web/open-page/")
-    assert page.evaluate(f"fetch('{lab.board}').then((r) => r.status)") == 401
+    page.goto(f"http://{name}:{lab.port}/web/open-page/")
+    seen = seen_by_app(page)
+    assert (seen["path"], "hostd" in json.dumps(seen["headers"])) == ("/", False)
+    with page.expect_response(private) as answer:
+        options = "{mode: 'no-cors', credentials: 'include', method: 'POST'}"
+        page.evaluate(f"void fetch('{private}', {options})")
+    assert answer.value.status == 401
     assert page.evaluate(ECHO, private) == "refused"
-    assert page.goto(private.replace("/web/board-page/", "/web/open-page/")).status == 404
+    assert page.goto(f"{private}web/open-page/").status == 404
+
+
+def test_an_endpoints_own_port_leads_a_browser_to_sign_in_and_back(lab, browser):
+    page = lab.tab(browser)
+    page.goto(lab.printed.replace("127.0.0.1", "lab.test"))
+    seen_by_app(page)
+    bookmark = f"{page.url}deep?a=1"
+    assert fetch(bookmark.replace("lab.test", "127.0.0.1"))[0] == 401
+    page = lab.tab(browser)
+    page.goto(bookmark)
+    lab.sign_in(page, "ada")
+    seen = seen_by_app(page)
+    assert (seen["path"], seen["query"]) == ("/deep", "a=1")
 
 
 def test_apps_that_share_an_origin_are_kept_apart_by_a_secret_path(lab, browser):
     origin = f"http://lab.test:{lab.port}"
     page = lab.tab(browser)
+    page.route("**/_hostd-probe/*", lambda route: route.abort())  # As a firewall would.
     page.goto(lab.printed.replace(lab.web, origin))
+    expect(page.locator("main")).to_contain_text("Ask an admin to open the ports")
     assert seen_by_app(page)["app"] == "board"
-    page.evaluate("location.href = '/web/open-page/'")
+    secret = re.fullmatch(rf"{origin}/web/board-page/_hostd-(\w{{24}})/", page.url)[1]
+    page.evaluate("location.href = '/web/open-page/_hostd-shared/'")
     expect(page.locator("body")).to_contain_text('"app": "open"')
-    assert "_hostd" not in json.dumps(seen_by_app(page)) + page.evaluate("document.referrer")
-    assert "_hostd" not in page.evaluate("navigation.entries().map((each) => each.url).join()")
+    assert secret not in json.dumps(seen_by_app(page)) + page.evaluate("document.referrer")
+    assert secret not in page.evaluate("navigation.entries().map((each) => each.url).join()")
     assert page.evaluate("fetch('/web/board-page/').then((r) => r.status)") == 401
     assert page.evaluate(ECHO, f"{origin}/web/board-page/") == "refused"
     worker = {"Service-Worker": "script", "Sec-Fetch-Mode": "same-origin"}

@@ -311,6 +311,7 @@ def test_a_session_stays_with_its_container_while_that_has_room_and_lives(daemon
     app = hostd.App("sticky")
 
     @app.function(serialized=True, min_containers=2, max_containers=2)
+    @hostd.concurrent(max_inputs=1)
     @hostd.wsgi_app(requires_proxy_auth=False)
     def where():
         def answer(environ, start_response):

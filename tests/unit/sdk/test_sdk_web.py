@@ -17,7 +17,7 @@ def test_the_decorator_is_a_field_of_the_function():
     assert site.fields["web"] == {
         "kind": "server",
         "port": 8080,
-        "startup_timeout_s": 5.0,
+        "startup_timeout_s": 120.0,
         "requires_proxy_auth": True,
         "label": "my-site",
     }
