@@ -127,6 +127,8 @@ class Pool:
         self.request_id = function.id
         """The id of its request in the queue, which each version of a function has for itself."""
         self.secret_ids = _secret_ids(spec)
+        self.has_old_secrets = False
+        """One of its secrets has changed, so its containers are not kept for open pages."""
         self.timeout_us = round(spec.timeout_s * 1e6)
         self.is_exclusive = is_exclusive(spec)
         self.volume_ids = [each.volume_id for each in spec.mounts if isinstance(each, VolumeMount)]

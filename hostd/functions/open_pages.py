@@ -120,6 +120,8 @@ class OpenPages:
         """Return whether it has pages and time left, and would stay without the deployment."""
         now_us, limits, most = self._clock.monotonic_us(), container.pool.limits, newest.limits
         count = len(newest.containers) + len(self.kept_of(container.pool))
+        if container.pool.has_old_secrets:
+            return False
         if now_us >= until_us or not container.browsers or count > (most.max_containers or count):
             return False
         is_in_use = container.in_flight or now_us - container.idle_us < limits.scaledown_window_us

@@ -28,6 +28,8 @@ def note_revisions(engine: Engine, revisions: Mapping[str, str]) -> list[Pool]:
     known.update(revisions)
     if not changed:
         return []
+    for container in engine.fleet.containers.values():
+        container.pool.has_old_secrets |= not changed.isdisjoint(container.pool.secret_ids)
     return [
         _renew(engine, app, pools, pool)
         for app in list(engine.apps.running.values())

@@ -138,6 +138,16 @@ async def test_without_room_for_both_versions_the_page_reconnects_at_once(
     assert board.answerer("ada", "part") is second
 
 
+async def test_a_changed_secret_ends_a_kept_container(one: ClusterOfOne) -> None:
+    one.scheduler.note_secrets({"st-1": "old"})
+    board = Board(one).open(secrets=["st-1"])
+    board.deploy()
+    assert not board.first.is_told_to_end
+    one.scheduler.note_secrets({"st-1": "new"})
+    one.advance(2)
+    assert board.first.is_told_to_end
+
+
 async def test_recreating_ends_a_kept_container_too(one: ClusterOfOne) -> None:
     board = Board(one).open()
     board.deploy()
