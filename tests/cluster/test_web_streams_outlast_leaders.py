@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import http.client
 import itertools
-import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -20,6 +19,7 @@ import pytest
 from tests.cluster.guests import GuestLab, lab_with_guests
 from tests.cluster.jobs import host_id_of, restart
 from tests.cluster.lab import wait_for
+from tests.cluster.moving_the_lead import let_lead
 from tests.daemon_process import DaemonProcess
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
@@ -80,19 +80,6 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuestLab]:
 def token(lab: GuestLab) -> dict[str, str]:
     made = lab.ask("POST", "/proxy-tokens", {"environments": ["main"]})
     return {"Modal-Key": made["id"], "Modal-Secret": made["secret"]}
-
-
-def let_lead(lab: GuestLab, host: DaemonProcess) -> None:
-    def leads() -> bool:
-        if lab.ask("GET", f"/hosts/{host_id_of(host)}")["is_leader"]:
-            return True
-        with closing(sqlite3.connect(f"file:{host.data_dir}/state.db?mode=ro", uri=True)) as db:
-            query = "SELECT member FROM hosts WHERE id = ?"
-            (member,) = db.execute(query, [host_id_of(host)]).fetchone()
-        lab.ask("PUT", "/cluster/leader", {"member": member})
-        return False
-
-    wait_for("the lead has moved", leads)
 
 
 @contextmanager
