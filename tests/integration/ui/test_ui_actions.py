@@ -336,5 +336,6 @@ def test_a_day_of_a_schedules_calendar_is_run_again_and_opened(tab, host, api, t
     runs = f"schedules/{schedule['id']}/runs?first=2026-05-02&last=2026-05-02"
     wait_for("it ran again", lambda: api(runs)["items"][0]["attempts"] == 2)
     page.get_by_role("link", name="Open", exact=True).click()
+    page.get_by_role("tab", name="Logs").click()
     expect(page.get_by_text("loading 2026-05-02T00:00:00+09:00").first).to_be_visible()
     host.hostctl("--yes", "app", "stop", "days", check=True)
