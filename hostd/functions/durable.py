@@ -264,6 +264,12 @@ class DurableCalls:
             if call_id in batch.written.result():
                 if is_direct:
                     self._forget(running)
+                if batch.written.result()[call_id] == call_id:
+                    # A client has repeated its request. If the call is still open, the feeder
+                    # may have passed over it while this repetition stood in its place.
+                    own = self._lane(function_id)
+                    own.has_more = own.has_reopened = True
+                    self._wake.set()
             elif is_direct:
                 running.created_at_us = batch.at_us
                 own = self._lane(function_id)

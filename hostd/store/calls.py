@@ -144,7 +144,7 @@ class ExpireCalls(Change, frozen=True, kw_only=True):
 def _change_calls(
     db: sqlite3.Connection, _index: int, command: ChangeCalls
 ) -> dict[CallId, CallId]:
-    """New calls that were there already under another id: the ids given to the ids found."""
+    """Return the new calls that were there already: the ids given to the ids found."""
     same: dict[CallId, CallId] = {}
     inputs: dict[CallId, list[NewInputs]] = {}
     for each in command.inputs:
@@ -152,9 +152,10 @@ def _change_calls(
     rows: list[_InputRow] = []
     for call in command.calls:
         found = _open_call(db, call, inputs.get(call.id, []), command.at_us, rows)
-        if found != call.id:
+        if found is not None:
             same[call.id] = found
-            inputs.pop(call.id, None)
+            if found != call.id:
+                inputs.pop(call.id, None)
     for parts in inputs.values():
         for part in parts:
             _add_inputs(db, part, rows)
@@ -201,8 +202,8 @@ def _open_call(
     inputs: list[NewInputs],
     at_us: int,
     rows: list[_InputRow],
-) -> CallId:
-    """Write a new call, or find the one that it is. Takes the first part of its inputs along."""
+) -> CallId | None:
+    """Write a new call with the first part of its inputs, or return the earlier one that it is."""
     first = inputs[0] if inputs and inputs[0].first == 0 else None
     key = _stored_key(db, call)
     written = db.execute(
@@ -232,7 +233,7 @@ def _open_call(
     if first:
         rows += _input_rows(first, 0)
         del inputs[0]
-    return call.id
+    return None
 
 
 def _input_rows(inputs: NewInputs, first: int) -> list[_InputRow]:

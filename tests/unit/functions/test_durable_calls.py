@@ -337,3 +337,16 @@ async def test_a_retry_runs_the_failed_and_cancelled_inputs_and_no_others(busy, 
     await host.durable.retry(row, row.app_id, function_id)  # A repeated request changes nothing.
     assert (await store.calls.find(call_id)).ended_at_us
     assert container.sent == payloads[1:]
+
+
+async def test_a_spawn_that_is_repeated_to_a_new_leader_after_its_end_does_not_run_again(store):
+    app_id, functions = await publish(store)
+    call_id = new_id("fc")
+    for _ in range(2):
+        host = Host(store, Blobs())
+        host.run_app(app_id, functions)
+        async with host.running():
+            await host.durable.spawn(functions["report"], [b"1"], call_id=call_id)
+            assert await host.results(call_id) == [(0, b"1")]
+            await host.results(await host.durable.spawn(functions["report"], [b"2"]))
+    assert host.cluster.scheduler.statistics().inputs_done == 1
