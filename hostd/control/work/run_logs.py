@@ -19,6 +19,8 @@ from hostd.model import CallInfo, LogLine
 from hostd.runtime.logs.call_tree import CallTree
 from hostd.runtime.logs.logstore import LogStore
 
+CLOCKS_DIFFER_US = 120 * 1_000_000
+"""The clock of each host is within a minute of the majority's."""
 MaySee = Callable[[CallInfo | None], bool]
 """Returns whether the reader may see the lines of a call. None is a call without a record."""
 
@@ -66,6 +68,8 @@ class RunLogs:
                             tree.hidden.add(call_id)
                     if call_id in tree.hidden:
                         continue
+                    if _is_older(line, records[call_id]) and not may_see(None):
+                        continue
                     # The lines that earlier releases have stored name no function.
                     call = None if line.function else records[call_id]
                     yield line if call is None else replace(line, function=call.function)
@@ -87,6 +91,11 @@ class RunLogs:
             if (call := await self.calls.find_call(call_id)).id == call_id:
                 return call
         return None
+
+
+def _is_older(line: LogLine, call: CallInfo | None) -> bool:
+    """Return whether a line is that of an earlier call with the same id, which a client chooses."""
+    return call is not None and line.at_us < call.created_at_us - CLOCKS_DIFFER_US
 
 
 def _notes(run: Run, hidden: int) -> list[str]:
