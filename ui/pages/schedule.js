@@ -67,7 +67,7 @@ function Runs({ schedule, day, disabled }) {
   };
   /** @type {{name: string, of: (run: api.ScheduleRun) => unknown, [option: string]: unknown}[]} */
   const columns = [
-    { name: "Due", of: (run) => html`<time title=${run.due}>${run.due.slice(0, 19).replace("T", " ")}</time>` },
+    { name: "Due", of: (run) => html`<time title=${run.due}>${run.due.slice(day ? 11 : 5, 19).replace("T", " ")}</time>` },
     { name: "State", of: (run) => html`<${State} state=${run.state} />` },
     { name: "Run", of: (run) => (run.id ? html`<a href=${runPage(schedule, run)}>Open</a>` : "–") },
     { name: "Reason", grow: true, wide: true, of: (run) => html`<span title=${run.reason}>${run.reason}</span>` },
@@ -107,7 +107,7 @@ export default function Schedule({ id }) {
   const facts = [
     ["When", when(schedule.schedule)],
     ["Next", html`<${Until} at=${schedule.next_at_us} />`],
-    [id.startsWith("fc-") ? "Job" : "App", html`<a href=${ownerPage(schedule)}>${id.startsWith("fc-") ? id : schedule.app_id}</a>`],
+    [id.startsWith("fc-") ? "Job" : "App", html`<a href=${ownerPage(schedule)}>${id.startsWith("fc-") ? schedule.function : schedule.function.slice(0, schedule.function.lastIndexOf("."))}</a>`],
     ["Owner", schedule.owner],
   ];
   return html`<${Page} title=${schedule.function} crumbs=${crumbs} badge=${html`<${State} state=${stateOf(schedule)} />`}
