@@ -56,7 +56,7 @@ class Run(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="run"):
     pins: Pins = []
     """The repositories and files from which it installs; a part of its key."""
     known_hosts: str | None = None
-    """As in ``SetUpProject``, for a step that only resolves its pins."""
+    """The client's known SSH host keys, which are used only to resolve branches and tags."""
 
 
 class Call(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="call"):

@@ -365,7 +365,7 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     score: str = ""
     """The metric that ranks its runs, as ``--score`` has given it."""
     image_options: tuple[ImageOptions, ...] = ()
-    """As in ``NewJob``. Only the owner sees them, since a command may have a token."""
+    """The options that built its image. Only the owner sees them, since they may hold a token."""
     lost_image: str = ""
     """The image that the job had before the lab lost it, and built the present one."""
     of_tasks: dict[int, TaskProgram] = {}

@@ -27,7 +27,7 @@ _PARAMETER = re.compile(
     rb"(?i)(?<=[?&])(?P<name>[\w-]{0,40}(?:token|key|sig|signature|secret|password))=(?P<value>[^&)]{8,})"
 )
 _OF_GITLAB = (b"private_token", b"job_token")
-"""These are a person's or a pipeline's credentials, whatever the address leads to."""
+"""GitLab's query parameters for tokens, which also open other things than this address."""
 _PLACEHOLDER = re.compile(rb"\$\w+|\$?\{[^{}]*\}+|\$\(.*\)|%\(?\w*\)?s|\*+|\(hidden\)")
 _TOKEN = re.compile(rb"[\w.%=+~-]{16,}|(?=.*\d)[\w.%=+~-]{8,}")
 _NO_PASSWORD = (None, b"", b"x-oauth-basic")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 CACHE = Path("/run/hostd/cache")
-"""As in ``hostd/build/attachments.py``."""
+"""Where ``hostd/build/attachments.py`` mounts the cache in a build step's container."""
 
 
 class SourceError(Exception):

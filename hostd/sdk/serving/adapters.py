@@ -40,7 +40,7 @@ class Adapter:
 
     path: str
     rank: int = 0
-    """It is 0 for a GGUF file."""
+    """The rank of the adapter's matrices. It is 0 for a GGUF file, whose engine needs none."""
     template: str = ""
     """The path of the chat template with which it was trained, if it has one."""
     has_tokenizer: bool = False

@@ -61,7 +61,7 @@ class JobDraft:
         self.image = job_image(options["image"], (), (), gitignore=options["gitignore"])
         environment = _environment(options, script, warn)
         self.image_options = _image_options(given, options, script)
-        """With these, ``job rerun --code`` builds the image again."""
+        """The options with which ``job rerun --code`` builds the image again."""
         self.directory = "/root" if options["no_files"] else DIRECTORY
         paths = [each.path for each in (*self.values["volume"], *self.values["host_dir"])]
         paths += [path_text(path).rstrip("/") for path in options.get("mounts", ())]
