@@ -16,7 +16,7 @@ _CREDENTIAL_NAME = re.compile(
     r"(?i)(key|token|secret|pass(word|wd|phrase)?|pwd|credentials?|auth|sig(nature)?)($|[^a-z])"
 )
 _SETTING_NAME = re.compile(
-    r"(?i)(^|[_.-])(user|username|login|host|port|email|region|entity|project|mode|level"
+    r"(?i)(^|^pg|[_.-])(user|username|login|host|port|email|region|entity|project|mode|level"
     r"|home|dir|path|file)$"
 )
 _TRIVIAL = re.compile(

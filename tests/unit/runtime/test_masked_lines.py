@@ -91,6 +91,12 @@ def test_settings_and_chance_do_not_garble_a_log(variables):
     assert logged(variables, line) == line
 
 
+def test_an_error_of_postgresql_shows_its_server_and_user():
+    variables = {"PGHOST": "10.1.2.3", "PGUSER": "etl_reader", "PGPASSWORD": "k3f9x2"}
+    shown = logged(variables, "etl_reader cannot sign in at 10.1.2.3 with k3f9x2")
+    assert shown == "etl_reader cannot sign in at 10.1.2.3 with (hidden)"
+
+
 @pytest.mark.parametrize("value", ["k3f9x2", "hunter", "123456"])
 def test_a_short_credential_is_hidden(value):
     assert logged({"TRACKER_KEY": value}, f"key={value}&x") == "key=(hidden)&x"
