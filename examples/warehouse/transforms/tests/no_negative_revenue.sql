@@ -1,0 +1,2 @@
+-- If this finds a row, the run fails, and the dashboard keeps the table that it had.
+SELECT * FROM {{ ref("daily_sales") }} WHERE revenue < 0
