@@ -1,4 +1,4 @@
-"""A webhook on the loopback that keeps the notifications that it gets."""
+"""A webhook, by default on the loopback, that keeps the notifications that it gets."""
 
 import json
 import threading
@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 
 @contextmanager
-def webhook():
+def webhook(address="127.0.0.1"):
     """Its URL, and the list of the bodies that were posted."""
     posts = []
 
@@ -17,9 +17,9 @@ def webhook():
             self.send_response(204)
             self.end_headers()
 
-    with HTTPServer(("127.0.0.1", 0), Hook) as server:
+    with HTTPServer((address, 0), Hook) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}/", posts
+            yield f"http://{address}:{server.server_port}/", posts
         finally:
             server.shutdown()
