@@ -22,6 +22,7 @@ LEFT_OUT = (
     "__main__",
     "client_starts",
     "peer_calls",
+    "dagster_runs",
     "data_paths",
     "model_sharing",
     "token_cost",
