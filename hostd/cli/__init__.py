@@ -106,7 +106,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "schedule": (
         "schedule",
-        "Look at schedules, pause them, and run them now or for past dates.",
+        "Look at schedules, pause them, run and backfill them.",
         "Functions and apps",
     ),
     "environment": (

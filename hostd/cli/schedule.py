@@ -91,7 +91,7 @@ def _find(settings: Settings, ref: str, environment: str | None, *, changes: boo
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Look at schedules, pause them, and run them now or for past dates."""
+    """Look at schedules, pause them, run and backfill them."""
 
 
 @command.command("list")

@@ -76,7 +76,7 @@ def test_hostctl_searches(lab):
     found = lab.hostctl("events", "--about", "ada", "--by", "root", "--since", "1h").stdout
     assert ("added user ada" in found, "bob" in found) == (True, False)
     assert "added" not in lab.hostctl("events", "--until", "2020-01-31").stdout
-    assert "which is no time" in lab.hostctl("events", "--since", "18:00").stderr
+    assert "which is no time" in lab.hostctl("events", "--since", "soon").stderr
 
 
 @pytest.mark.parametrize("way", ["token", "token of that token", "link", "browser of the token"])
