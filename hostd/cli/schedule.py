@@ -186,7 +186,7 @@ def run(
     queued = settings.api.call(routes.backfill_schedule(schedule_id, body=body), retry=True)
     count = len(queued["due_at_us"])
     if detach or not count:
-        text = f"{count:,} due times" if count else "nothing, since no due time lacks a success"
+        text = f"{count:,} due times" if count else "nothing: all due times have succeeded"
         print_record(settings, {"id": schedule_id, **queued}, [("queued", text)])
         return
     follow_backfill(settings, schedule_id, function, queued)
