@@ -85,7 +85,7 @@ def time_range_us(since: str | None, until: str | None) -> tuple[int | None, int
     """Return the times that ``--since`` and ``--until`` stand for; None for one that is not given.
 
     Raises:
-        InvalidError: one is no time, or they are in the wrong order.
+        InvalidError: one is no time, or there is no time between them.
     """
     from hostd.shared.units import parse_past_moment, spell_moment
 
@@ -103,6 +103,11 @@ def time_range_us(since: str | None, until: str | None) -> tuple[int | None, int
         return max(round(at_s * 1e6), 1)  # The API takes 0 for a time that is not given.
 
     since_us, until_us = moment_us("--since", since), moment_us("--until", until)
+    if since_us is not None and since_us == until_us:
+        raise InvalidError(
+            f"--since and --until are both {spell_moment(since_us / 1e6)}, so the range is empty",
+            hint="a date means the beginning of that day, so give --until the next one",
+        )
     if since_us is not None and until_us is not None and since_us > until_us:
         raise InvalidError(
             f"--since is {spell_moment(since_us / 1e6)}, which is after --until,"

@@ -77,6 +77,7 @@ def test_hostctl_searches(lab):
     assert ("added user ada" in found, "bob" in found) == (True, False)
     assert "added" not in lab.hostctl("events", "--until", "2020-01-31").stdout
     assert "which is no time" in lab.hostctl("events", "--since", "soon").stderr
+    assert "is empty" in lab.hostctl("events", "--since=2020-01-31", "--until=2020-01-31").stderr
 
 
 @pytest.mark.parametrize("way", ["token", "token of that token", "link", "browser of the token"])
