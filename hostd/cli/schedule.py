@@ -10,13 +10,21 @@ import click
 
 from hostd.cli.colleagues import confirm_change, own_name
 from hostd.cli.group import CommandGroup
-from hostd.cli.output import Columns, ColumnsOf, print_list, print_notes, print_record
+from hostd.cli.output import (
+    Columns,
+    ColumnsOf,
+    print_list,
+    print_notes,
+    print_record,
+    print_warning,
+)
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import age, duration, moment, plain
 from hostd.cli.work.backfill import due_text, follow_backfill
 from hostd.errors import NotFoundError
 from hostd.sdk.api import routes
 from hostd.shared.names import is_colleagues, meant_among, owner_note
+from hostd.shared.units import spell_moment
 
 if TYPE_CHECKING:
     from hostd.sdk.api.replies import ScheduleRun
@@ -41,7 +49,10 @@ COLUMNS: Columns = (
     ("FUNCTION", lambda item: item["function"]),
     ("ENVIRONMENT", lambda item: item["environment"]),
     ("WHEN", _when),
-    ("NEXT", lambda item: moment(item["next_at_us"]) if item["next_at_us"] else "paused"),
+    (
+        "NEXT",
+        lambda item: spell_moment(item["next_at_us"] / 1e6) if item["next_at_us"] else "paused",
+    ),
     ("LAST CALL", lambda item: item["last_call_id"] or "-"),
     ("STATE", _state),
     ("OWNER", lambda item: item.get("owner") or "-"),
@@ -185,6 +196,8 @@ def run(
     body = {"first": first, "last": last, "skip_succeeded": skip_succeeded, "parallel": parallel}
     queued = settings.api.call(routes.backfill_schedule(schedule_id, body=body), retry=True)
     count = len(queued["due_at_us"])
+    if count and not queued["passes_due_time"]:
+        print_warning(f"{function} has no parameter due, so its runs do not know their due times")
     if detach or not count:
         text = f"{count:,} due times" if count else "nothing: all due times have succeeded"
         print_record(settings, {"id": schedule_id, **queued}, [("queued", text)])
@@ -200,4 +213,4 @@ def cancel(settings: Settings, function: str, environment: str | None) -> None:
     """Cancel a schedule's waiting and running runs, such as a backfill's. The schedule goes on."""
     schedule_id = _find(settings, function, environment)
     settings.api.call(routes.cancel_schedule_runs(schedule_id), retry=True, wait_s=60)
-    print_record(settings, {"id": schedule_id}, [("cancelled", f"the open runs of {function}")])
+    print_record(settings, {"id": schedule_id}, [("cancelled", f"any open runs of {function}")])

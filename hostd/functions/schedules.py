@@ -38,8 +38,10 @@ log = get_logger(__name__)
 SLEEP_S_MAX = 60.0
 """The wall clock may be set meanwhile."""
 RETRY_S = 5.0
-JOBS_LOOK_S: Final = 0.25
-"""While a run waits for the end of a job. The end of a call wakes the task by itself."""
+LOOK_S: Final = 0.25
+"""While a run waits for another. The end of a schedule's own call also wakes the task at once."""
+SPAWNS_MAX: Final = 100_000
+"""A cancel follows at most this many spawned calls at each depth of a run."""
 MISSED_MAX: Final = 10_000
 """After an outage or a pause, only this many of a schedule's latest due times get a row."""
 
@@ -47,13 +49,8 @@ MISSED_MAX: Final = 10_000
 class JobRuns(Protocol):
     """Queues the runs of the schedules of jobs. An ``Error`` means that it is tried again."""
 
-    async def start(
-        self, fire: RecordFire, request_id: str = "", *, is_exact: bool = False
-    ) -> None:
-        """Add the job ``fire.call_id`` in one command with this record.
-
-        With ``is_exact``, no earlier run of a scheduled input stands in for the one of that time.
-        """
+    async def start(self, fire: RecordFire, request_id: str = "") -> None:
+        """Add the job ``fire.call_id`` in one command with this record."""
 
     async def waits_for_input(self, template_id: str, due_us: int) -> bool:
         """Return whether the run of another schedule, which this run reads, has yet to start."""
@@ -167,7 +164,7 @@ class Schedules:
             for row in rows:
                 try:
                     await self._advance(row)
-                    delay_s = min(delay_s, JOBS_LOOK_S if row.is_of_job else RETRY_S)
+                    delay_s = min(delay_s, LOOK_S)
                 except Error as error:
                     log.warning("a run waits", function=row.function, error=str(error))
                     delay_s = min(delay_s, RETRY_S)
@@ -195,7 +192,7 @@ class Schedules:
                 if await self._jobs.waits_for_input(row.function_id, waiting.due_at_us):
                     break
                 fire = self._fire(row, waiting.due_at_us, CallId(new_id("fc")))
-                await self._jobs.start(fire, is_exact=waiting.cause == "backfill")
+                await self._jobs.start(fire)
             return
         # All of them must be recorded before the lock is released, even if one fails.
         calls = (self._start_call(row, each) for each in chosen)
@@ -265,8 +262,15 @@ class Schedules:
     async def _cancel(self, row: ScheduleRow, run_id: CallId, who: str) -> None:
         if row.is_of_job:
             await self._jobs.cancel(run_id, who)
-        else:
-            await self._durable.cancel(run_id, f"by {who}")
+            return
+        # Parents are cancelled first, so that they spawn no more.
+        calls = [await self._store.calls.find(run_id)]
+        owner = calls[0].owner
+        while calls:
+            open_ids = [each.id for each in calls if not each.ended_at_us]
+            await asyncio.gather(*(self._durable.cancel(each, f"by {who}") for each in open_ids))
+            spawned = await self._store.calls.children([e.id for e in calls], limit=SPAWNS_MAX)
+            calls = [each for each in spawned if each.owner == owner and each.id != run_id]
 
 
 async def _repeat(step: Callable[[], Awaitable[float]], wake: asyncio.Event) -> None:

@@ -117,3 +117,5 @@ class QueuedBackfill(Reply, frozen=True, kw_only=True):
     at_us: list[int]
     """For each of them, when its run was asked for. One that was open already is not repeated."""
     parallel: int
+    passes_due_time: bool
+    """False if the function has no parameter that gets the due time."""

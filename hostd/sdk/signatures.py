@@ -74,7 +74,7 @@ def due_parameter_fields(function: Function[Any, Any, Any]) -> dict[str, object]
     if missing and not is_decorated:
         raise InvalidError(
             f"{raw.__name__} has a schedule, which cannot give it the argument {missing[0]}",
-            hint="give that parameter a default; one such as due: datetime gets the due time",
+            hint="give it a default, or the hint datetime or date if it is to get the due time",
         )
     return fields
 

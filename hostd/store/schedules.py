@@ -30,6 +30,11 @@ CREATE TABLE schedules (
     unreported_us  INTEGER                      -- due time of a setback since the last alert
 ) STRICT;
 
+CREATE TABLE dropped_pauses (
+    function_id  TEXT PRIMARY KEY,       -- its schedule was paused when a deployment left it out
+    app_id       TEXT NOT NULL
+) STRICT, WITHOUT ROWID;
+
 CREATE TABLE replaced_templates (
     id           TEXT PRIMARY KEY,       -- a scheduled job that was submitted again
     schedule_id  TEXT NOT NULL           -- the job that has its schedule now
@@ -64,9 +69,10 @@ def put_schedule(
     text = msgspec.json.encode(schedule).decode()
     old = db.execute("SELECT schedule FROM schedules WHERE function_id = ?", (schedule_id,))
     if (found := old.fetchone()) is None:
+        pauses = db.execute("DELETE FROM dropped_pauses WHERE function_id = ?", (schedule_id,))
         db.execute(
-            "INSERT INTO schedules VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?6, 0, NULL, ?6, 0, NULL)",
-            (schedule_id, app_id, environment, name, text, at_us),
+            "INSERT INTO schedules VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?6, ?7, NULL, ?6, 0, NULL)",
+            (schedule_id, app_id, environment, name, text, at_us, pauses.rowcount),
         )
         return
     db.execute(
@@ -91,13 +97,16 @@ def replace_schedules(
     environment: str,
     at_us: int,
 ) -> None:
-    """Let an app have the schedules of its new version. A pause stays."""
+    """Let an app have the schedules of its new version. A pause outlasts every version."""
     scheduled = {ids[spec.name]: spec for spec in specs if spec.schedule is not None}
-    db.execute(
-        "DELETE FROM schedules WHERE app_id = ?"
-        " AND function_id NOT IN (SELECT value FROM json_each(?))",
-        (app_id, msgspec.json.encode(list(scheduled)).decode()),
+    dropped = (
+        "FROM schedules WHERE app_id = ? AND function_id NOT IN (SELECT value FROM json_each(?))"
     )
+    values = app_id, msgspec.json.encode(list(scheduled)).decode()
+    db.execute(
+        f"INSERT INTO dropped_pauses SELECT function_id, app_id {dropped} AND is_paused", values
+    )
+    db.execute(f"DELETE {dropped}", values)
     for function_id, spec in scheduled.items():
         assert spec.schedule is not None
         put_schedule(
@@ -132,6 +141,7 @@ def drop_schedules(db: sqlite3.Connection, app_id: str) -> None:
         (app_id,),
     )
     db.execute("DELETE FROM schedules WHERE app_id = ?", (app_id,))
+    db.execute("DELETE FROM dropped_pauses WHERE app_id = ?", (app_id,))
 
 
 def _pause(db: sqlite3.Connection, _index: int, command: PauseSchedule) -> object:

@@ -67,7 +67,7 @@ function Runs({ schedule, day, disabled }) {
   };
   /** @type {{name: string, of: (run: api.ScheduleRun) => unknown, [option: string]: unknown}[]} */
   const columns = [
-    { name: "Due", of: (run) => html`<time title=${run.due}>${run.due.slice(day ? 11 : 5, 19).replace("T", " ")}</time>` },
+    { name: "Due", of: (run) => html`<time title=${run.due}>${run.due.slice(day ? 11 : 0, 19).replace("T", " ")}</time>` },
     { name: "State", of: (run) => html`<${State} state=${run.state} />` },
     { name: "Run", of: (run) => (run.id ? html`<a href=${runPage(schedule, run)}>Open</a>` : "–") },
     { name: "Reason", grow: true, wide: true, of: (run) => html`<span title=${run.reason}>${run.reason}</span>` },

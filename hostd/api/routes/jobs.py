@@ -117,7 +117,7 @@ async def submit_job(
     if wanted.schedule is not None:
         schedules.look()
         if not is_dry:
-            await scheduled_jobs.end_replaced(job.id, author_of(request))
+            await scheduled_jobs.end_replaced(job.id)
     # Code in containers has its own rules for builds. The image of a scheduled job is built first,
     # so that a build that fails neither goes unseen nor replaces a schedule that works.
     elif is_dry and caller_of(request) is None:

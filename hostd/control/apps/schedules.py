@@ -14,7 +14,7 @@ from hostd.errors import Error, InvalidError, NotFoundError
 from hostd.functions import Scheduler, calendar
 from hostd.functions.schedules import Schedules
 from hostd.ids import CallId
-from hostd.model import ScheduleInfo
+from hostd.model import Schedule, ScheduleInfo
 from hostd.model.schedules import Backfill, Health, QueuedBackfill, ScheduleDay, ScheduleRun
 from hostd.store import Store
 from hostd.store.pipelines.schedule_runs import QueueBackfill, RunRow
@@ -101,7 +101,7 @@ class ScheduledFunctions:
 
     async def error_of(self, row: ScheduleRow, run: RunRow) -> str:
         """Return the first line of a run's error. It is empty if only an absent host knows it."""
-        if run.run_id is None:
+        if run.run_id is None or run.reason:
             return run.reason
         if row.is_of_job:
             job = await self.store.jobs.get(run.run_id)
@@ -145,6 +145,7 @@ class ScheduledFunctions:
                 for each in times
             ],
             parallel=wanted.parallel or default,
+            passes_due_time=row.is_of_job or bool(row.schedule.due_parameter),
         )
         command = QueueBackfill(
             at_us=now_us,
@@ -191,7 +192,7 @@ class ScheduledFunctions:
                 limit=RUNS_MAX + 1,
             )
             known = await runs.between(row.function_id, first_us, until_us, limit=2 * RUNS_MAX)
-            chosen |= dict.fromkeys(set(earlier) - {each.due_at_us for each in known})
+            chosen |= dict.fromkeys(_without_rows(schedule, earlier, known))
         if max(len(recorded), len(earlier), len(chosen)) > RUNS_MAX:
             raise InvalidError(
                 f"the range has more than {RUNS_MAX:,} due times of {row.function}",
@@ -205,10 +206,24 @@ class ScheduledFunctions:
         return chosen
 
 
+def _without_rows(schedule: Schedule, times: list[int], known: list[RunRow]) -> list[int]:
+    """Return those of some computed due times that the known rows do not cover.
+
+    A row at any other time comes from an earlier expression, and stands for its whole day.
+    """
+    recorded = {each.due_at_us for each in known if not each.is_extra}
+    days = {calendar.local_time(schedule, each).date() for each in recorded.difference(times)}
+    return [
+        each
+        for each in times
+        if each not in recorded and calendar.local_time(schedule, each).date() not in days
+    ]
+
+
 async def find(store: Store, function_id: str) -> ScheduleRow:
-    """The schedule of a function; NotFoundError."""
-    if (row := await store.schedules.get(function_id)) is None:
+    """Return the schedule of a function, or of a job or its replacement; NotFoundError."""
+    if (row := await store.schedules.get(await store.schedules.successor(function_id))) is None:
         raise NotFoundError(
-            f"function {function_id} has no schedule", hint="hostctl schedule list shows all"
+            f"{function_id} has no schedule", hint="hostctl schedule list shows all"
         )
     return row

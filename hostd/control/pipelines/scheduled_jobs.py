@@ -37,9 +37,7 @@ class ScheduledJobs:
     jobs: Jobs
     rights: JobRights
 
-    async def start(
-        self, fire: RecordFire, request_id: str = "", *, is_exact: bool = False
-    ) -> None:
+    async def start(self, fire: RecordFire, request_id: str = "") -> None:
         """Add the run with its record. One that is refused is added as a job that has failed."""
         template = (await resolve_job(self.store, fire.function_id)).row
         run, open_jobs = _run_of(template, fire), await self.jobs.job_controller.ready()
@@ -49,9 +47,7 @@ class ScheduledJobs:
             role = await self.rights.role_of(run.owner, run.terms, run.program)
             await self.rights.check(run.owner, role, run.terms, run.program)
             reads_all = self.rights.is_exempt(role)
-            run = await with_inputs(
-                self.store, run, template.program.inputs, reads_all=reads_all, is_exact=is_exact
-            )
+            run = await with_inputs(self.store, run, template.program.inputs, reads_all=reads_all)
             run = await self.jobs.shared_directories.renew(run, template.id)
         except _REFUSALS as error:
             status = JobStatus(
@@ -79,10 +75,10 @@ class ScheduledJobs:
         """Cancel a run."""
         await self.jobs.cancel(await resolve_job(self.store, job_id), who)
 
-    async def end_replaced(self, template_id: str, who: str) -> None:
+    async def end_replaced(self, template_id: str) -> None:
         """Cancel the scheduled job whose schedule a new one has taken over. Its runs go on."""
         for job_id in await self.store.schedules.open_predecessors(template_id):
-            await self.cancel(job_id, who)
+            await self.cancel(job_id, f"its replacement {template_id}")
 
 
 def _run_of(template: JobRow, fire: RecordFire) -> AddPipelineJob:

@@ -154,19 +154,9 @@ async def _readable(store: Store, job: AddJob, ref: str, *, reads_all: bool) -> 
 
 
 async def with_inputs(
-    store: Store,
-    job: AddPipelineJob,
-    named: Sequence[JobInput],
-    *,
-    reads_all: bool,
-    is_exact: bool = False,
+    store: Store, job: AddPipelineJob, named: Sequence[JobInput], *, reads_all: bool
 ) -> AddPipelineJob:
-    """Return a job that waits for its inputs, and mounts a new volume for each.
-
-    Args:
-        is_exact: the job belongs to a backfill. If an input is a scheduled job, no earlier run
-            stands in for the one that was due last at the job's own due time.
-    """
+    """Return a job that waits for its inputs, and mounts a new volume for each."""
     if not named:
         return job
     conditions, is_any = parse_dependency(job.dependency)
@@ -179,6 +169,7 @@ async def with_inputs(
         source = await _readable(store, job, ref, reads_all=reads_all)
         if source.row.terms.schedule is not None:
             until_us = job.fire.due_at_us if job.fire else job.at_us
+            is_exact = job.fire is not None and job.fire.outcome == "started"
             source = await _run_at(store, source, until_us, is_exact=is_exact)
         inputs.append(replace(each, job=source.id, name=source.row.name))
         kinds = {c.kind for c in conditions if c.target in (source.id, source.row.id)}
@@ -196,11 +187,16 @@ async def with_inputs(
 
 
 async def _run_at(store: Store, template: Found, until_us: int, *, is_exact: bool) -> Found:
-    """Return the latest run of a scheduled job that was due until a time."""
+    """Return the latest run of a scheduled job that was due until a time.
+
+    Args:
+        is_exact: no earlier run may stand in for a due time that has none. Otherwise the run of a
+            second schedule would succeed for its own day with the data of another.
+    """
     runs = await store.schedule_runs.between(template.row.id, 0, until_us, limit=RUNS_SEARCHED)
     schedule = await store.schedules.get(template.row.id)
     if is_exact and schedule is not None:
-        runs = [each for each in runs if not each.is_extra][:1]
+        runs = runs[:1]
         # Before its creation, a schedule has rows only for the times that were backfilled.
         if runs and calendar.due_times(
             schedule.schedule,
@@ -216,7 +212,7 @@ async def _run_at(store: Store, template: Found, until_us: int, *, is_exact: boo
     command = f"hostctl schedule run {template.row.name}"
     raise ConflictError(
         f"--input: the schedule of {template.title} has no run" + " for that time" * is_exact,
-        hint=f"{command} with the same range comes first" if is_exact else f"{command} starts one",
+        hint=f"{command} --from makes up for it first" if is_exact else f"{command} starts one",
         option="input",
     )
 

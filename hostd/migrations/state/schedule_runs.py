@@ -15,6 +15,11 @@ CREATE TABLE replaced_templates (
     id TEXT PRIMARY KEY, schedule_id TEXT NOT NULL
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX replaced_templates_by_schedule ON replaced_templates (schedule_id);
+CREATE TABLE schedule_spawns (call_id TEXT PRIMARY KEY, run_id TEXT NOT NULL) STRICT, WITHOUT ROWID;
+CREATE INDEX schedule_spawns_by_run ON schedule_spawns (run_id);
+CREATE TABLE dropped_pauses (
+    function_id TEXT PRIMARY KEY, app_id TEXT NOT NULL
+) STRICT, WITHOUT ROWID;
 CREATE TABLE reported_problems (id TEXT PRIMARY KEY) STRICT, WITHOUT ROWID;
 CREATE TABLE schedule_runs (
     schedule_id TEXT NOT NULL, due_at_us INTEGER NOT NULL, state TEXT NOT NULL, run_id TEXT,
@@ -73,11 +78,45 @@ CREATE TRIGGER queue_goes_with_schedule AFTER DELETE ON schedules BEGIN
     DELETE FROM schedule_queue WHERE schedule_id = old.function_id;
 END;
 CREATE TRIGGER scheduled_run_follows_call AFTER UPDATE OF ended_at_us ON calls
-WHEN new.ended_at_us != old.ended_at_us BEGIN
-    UPDATE schedule_runs SET state = CASE WHEN new.ended_at_us = 0 THEN 'running'
+WHEN new.ended_at_us != old.ended_at_us
+AND EXISTS (SELECT 1 FROM schedule_runs WHERE run_id = new.id) BEGIN
+    INSERT OR IGNORE INTO schedule_spawns SELECT id, new.id FROM calls
+    WHERE +ended_at_us = 0 AND id IN (
+        WITH RECURSIVE below (id) AS (
+            SELECT id FROM calls WHERE parent = new.id
+            UNION SELECT calls.id FROM below JOIN calls ON calls.parent = below.id
+        ) SELECT id FROM below
+    ) AND (SELECT owner FROM owners WHERE subject = calls.id)
+        IS (SELECT owner FROM owners WHERE subject = new.id);
+    UPDATE schedule_runs SET reason = '', state = CASE WHEN new.ended_at_us = 0 THEN 'running'
         WHEN json_extract(new.problem, '$.code') = 'cancelled' THEN 'cancelled'
-        WHEN new.failed OR new.problem IS NOT NULL THEN 'failed' ELSE 'succeeded' END
+        WHEN new.failed OR new.problem IS NOT NULL THEN 'failed'
+        WHEN EXISTS (SELECT 1 FROM schedule_spawns WHERE run_id = new.id) THEN 'running'
+        ELSE 'succeeded' END
     WHERE run_id = new.id;
+END;
+CREATE TRIGGER scheduled_run_follows_spawn AFTER UPDATE OF ended_at_us ON calls
+WHEN new.ended_at_us > 0 AND EXISTS (SELECT 1 FROM schedule_spawns WHERE call_id = new.id) BEGIN
+    INSERT OR IGNORE INTO schedule_spawns SELECT id,
+    (SELECT run_id FROM schedule_spawns WHERE call_id = new.id) FROM calls
+    WHERE +ended_at_us = 0 AND id IN (
+        WITH RECURSIVE below (id) AS (
+            SELECT id FROM calls WHERE parent = new.id
+            UNION SELECT calls.id FROM below JOIN calls ON calls.parent = below.id
+        ) SELECT id FROM below
+    ) AND (SELECT owner FROM owners WHERE subject = calls.id)
+        IS (SELECT owner FROM owners WHERE subject = new.id);
+    UPDATE schedule_runs SET reason = 'its spawned call ' || new.id || ' has not succeeded',
+        state = CASE json_extract(new.problem, '$.code') WHEN 'cancelled' THEN 'cancelled'
+        ELSE 'failed' END
+    WHERE run_id = (SELECT run_id FROM schedule_spawns WHERE call_id = new.id)
+    AND state = 'running' AND (new.failed OR new.problem IS NOT NULL);
+    UPDATE schedule_runs SET state = 'succeeded'
+    WHERE run_id = (SELECT run_id FROM schedule_spawns WHERE call_id = new.id)
+    AND state = 'running' AND NOT EXISTS (
+        SELECT 1 FROM schedule_spawns s WHERE s.run_id = schedule_runs.run_id AND call_id != new.id
+    ) AND (SELECT ended_at_us FROM calls WHERE id = schedule_runs.run_id) > 0;
+    DELETE FROM schedule_spawns WHERE call_id = new.id;
 END;
 CREATE TRIGGER scheduled_run_follows_job AFTER UPDATE OF ended_at_us ON jobs
 WHEN new.ended_at_us != old.ended_at_us BEGIN

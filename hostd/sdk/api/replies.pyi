@@ -1518,6 +1518,7 @@ class QueuedBackfill(TypedDict):
     due_at_us: list[int]
     at_us: list[int]
     parallel: int
+    passes_due_time: bool
 
 class Ranking(TypedDict):
     metric: str

@@ -3,7 +3,7 @@
 A run enters the queue when it is due, or when a backfill asks for it. ``RecordFire`` moves it from
 there to its row, once its call or job exists. So cancelling a backfill leaves the rows of the days
 that it has not reached. Triggers copy the end of the call or job into the row, which therefore
-outlives them.
+outlives them. If a call ends before calls that it has spawned, its run goes on until they end.
 
 A *setback* is a due time that has failed, was skipped or was missed. It counts against its schedule
 until that due time succeeds, or until a later run succeeds that is no part of a backfill.
@@ -27,7 +27,22 @@ from hostd.store.reading import Reader
 
 _STATE_OF_CALL: Final = """CASE WHEN new.ended_at_us = 0 THEN 'running'
         WHEN json_extract(new.problem, '$.code') = 'cancelled' THEN 'cancelled'
-        WHEN new.failed OR new.problem IS NOT NULL THEN 'failed' ELSE 'succeeded' END"""
+        WHEN new.failed OR new.problem IS NOT NULL THEN 'failed'
+        WHEN EXISTS (SELECT 1 FROM schedule_spawns WHERE run_id = new.id) THEN 'running'
+        ELSE 'succeeded' END"""
+_FOLLOW_SPAWNS: Final = """INSERT OR IGNORE INTO schedule_spawns SELECT id, {run} FROM calls
+    WHERE +ended_at_us = 0 AND id IN (
+        WITH RECURSIVE below (id) AS (
+            SELECT id FROM calls WHERE parent = {call}
+            UNION SELECT calls.id FROM below JOIN calls ON calls.parent = below.id
+        ) SELECT id FROM below
+    ) AND (SELECT owner FROM owners WHERE subject = calls.id)
+        IS (SELECT owner FROM owners WHERE subject = {call})"""
+"""Adds the open calls below a call to its run. A client names a parent, so owners must agree.
+
+The plus keeps SQLite from scanning the index of all open calls.
+"""
+_RUN_OF_SPAWN: Final = "(SELECT run_id FROM schedule_spawns WHERE call_id = new.id)"
 _STATE_OF_JOB: Final = "CASE WHEN new.ended_at_us = 0 THEN 'running' ELSE new.state END"
 
 TABLES = f"""
@@ -59,12 +74,36 @@ CREATE TABLE schedule_queue (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX schedule_queue_in_order ON schedule_queue (schedule_id, cause DESC, due_at_us);
 
+CREATE TABLE schedule_spawns (
+    call_id  TEXT PRIMARY KEY,  -- an open call that has outlived the call that spawned it
+    run_id   TEXT NOT NULL      -- schedule_runs.run_id
+) STRICT, WITHOUT ROWID;
+CREATE INDEX schedule_spawns_by_run ON schedule_spawns (run_id);
+
 CREATE TRIGGER queue_goes_with_schedule AFTER DELETE ON schedules BEGIN
     DELETE FROM schedule_queue WHERE schedule_id = old.function_id;
 END;
 CREATE TRIGGER scheduled_run_follows_call AFTER UPDATE OF ended_at_us ON calls
-WHEN new.ended_at_us != old.ended_at_us BEGIN
-    UPDATE schedule_runs SET state = {_STATE_OF_CALL} WHERE run_id = new.id;
+WHEN new.ended_at_us != old.ended_at_us
+AND EXISTS (SELECT 1 FROM schedule_runs WHERE run_id = new.id) BEGIN
+    {_FOLLOW_SPAWNS.format(run="new.id", call="new.id")};
+    UPDATE schedule_runs SET reason = '', state = {_STATE_OF_CALL}
+    WHERE run_id = new.id;
+END;
+CREATE TRIGGER scheduled_run_follows_spawn AFTER UPDATE OF ended_at_us ON calls
+WHEN new.ended_at_us > 0 AND EXISTS (SELECT 1 FROM schedule_spawns WHERE call_id = new.id) BEGIN
+    {_FOLLOW_SPAWNS.format(run=_RUN_OF_SPAWN, call="new.id")};
+    UPDATE schedule_runs SET reason = 'its spawned call ' || new.id || ' has not succeeded',
+        state = CASE json_extract(new.problem, '$.code') WHEN 'cancelled' THEN 'cancelled'
+        ELSE 'failed' END
+    WHERE run_id = {_RUN_OF_SPAWN}
+    AND state = 'running' AND (new.failed OR new.problem IS NOT NULL);
+    UPDATE schedule_runs SET state = 'succeeded'
+    WHERE run_id = {_RUN_OF_SPAWN}
+    AND state = 'running' AND NOT EXISTS (
+        SELECT 1 FROM schedule_spawns s WHERE s.run_id = schedule_runs.run_id AND call_id != new.id
+    ) AND (SELECT ended_at_us FROM calls WHERE id = schedule_runs.run_id) > 0;
+    DELETE FROM schedule_spawns WHERE call_id = new.id;
 END;
 CREATE TRIGGER scheduled_run_follows_job AFTER UPDATE OF ended_at_us ON jobs
 WHEN new.ended_at_us != old.ended_at_us BEGIN
@@ -258,6 +297,8 @@ def record_fire(db: sqlite3.Connection, _index: int, fire: RecordFire) -> None:
         " cause = ?4, at_us = ?5, attempts = attempts + 1, reason = ''",
         (*key, fire.call_id, cause, at_us, is_extra),
     )
+    if db.execute("SELECT 1 FROM calls WHERE id = ? AND ended_at_us", (fire.call_id,)).fetchone():
+        db.execute(_FOLLOW_SPAWNS.format(run="?1", call="?1"), (fire.call_id,))
     db.execute(
         "UPDATE schedule_runs SET state = coalesce("  # noqa: S608 - constants
         f" (SELECT {_STATE_OF_CALL} FROM calls AS new WHERE id = ?1),"

@@ -268,3 +268,27 @@ def test_example_of_a_nightly_report_runs_when_it_is_told_to(daemon):
     call_id = daemon.hostctl("schedule", "run", "nightly.report", "-o", "id").stdout.strip()
     assert "mean over all stations" in hostd.FunctionCall.from_id(call_id).get(timeout=120)
     assert daemon.hostctl("app", "stop", "nightly").returncode == 0
+
+
+LEAVER = """
+import datetime, hostd
+
+app = hostd.App("leaver")
+
+@app.function()
+def load(day, parent):
+    hostd.FunctionCall.from_id(parent).get()
+    assert day.day != 2
+
+@app.function(schedule=hostd.Cron("0 3 1,2 1 *"))
+def start(due: datetime.date):
+    load.spawn(due, hostd.current_function_call_id())
+"""
+
+
+def test_a_backfill_waits_for_the_calls_that_its_runs_have_spawned(daemon, program):
+    daemon.hostctl("deploy", str(program(LEAVER, "leaver.py")), check=True)
+    done = daemon.hostctl("schedule", "run", "leaver.start", "--from=2026-01-01", "--to=2026-12-31")
+    assert "1 of 2 due times succeeded; 1 failed" in done.stderr
+    assert "its spawned call fc-" in done.stdout
+    daemon.hostctl("app", "stop", "leaver", check=True)

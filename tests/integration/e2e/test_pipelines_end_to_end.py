@@ -206,6 +206,24 @@ def test_a_backfill_of_jobs_gives_each_run_its_day_and_that_days_input(daemon, l
     assert done.returncode == 1
 
 
+def test_a_due_run_reads_no_older_run_in_place_of_a_skipped_one(lab):
+    source = submit(lab.ada, "true", schedule=RARELY)
+    image_id, name = source.info()["image_id"], source.info()["name"]
+    body = {"image_id": image_id, "command": ["true"], "cpu": 0.1, "schedule": {"seconds": 2}}
+    source_id = lab.ada.api.call(routes.submit_job(body={**body, "name": name}))["id"]
+
+    def runs(job_id, state):
+        listed = lab.ada.api.call(routes.list_schedule_runs(job_id))["items"]
+        return [each for each in listed if each["state"] == state]
+
+    wait_for("a run of the source", lambda: runs(source_id, "succeeded"))
+    lab.ada.api.call(routes.pause(source_id))
+    reader = {**body, "name": "reader", "inputs": [{"job": source_id, "path": "/in"}]}
+    reader_id = lab.ada.api.call(routes.submit_job(body=reader))["id"]
+    failed = wait_for("a run of the reader", lambda: runs(reader_id, "failed"))
+    assert "has no run for that time" in failed[0]["reason"]
+
+
 def test_submitting_a_schedule_again_replaces_it_and_keeps_what_it_had(lab):
     ada, name = lab.ada, f"twice-{uuid.uuid4().hex[:6]}"
     old = submit(ada, "echo old >n", schedule=RARELY, name=name)

@@ -45,8 +45,8 @@ class Lab:
     def set_time(self, text):
         self.now_us = round(datetime.fromisoformat(text).replace(tzinfo=BERLIN).timestamp() * 1e6)
 
-    async def deploy(self, **fields):
-        schedule = Schedule(**(fields or NIGHTLY))
+    async def deploy(self, *, is_scheduled=True, **fields):
+        schedule = Schedule(**(fields or NIGHTLY)) if is_scheduled else None
         spec = FunctionSpec(
             name="load", image_id="im-" + "a" * 26, module="m", qualname="load", schedule=schedule
         )
@@ -91,6 +91,7 @@ class Lab:
             blobs=None,
             clock=clock,
         )
+        self.durable = durable
         self.engine = Schedules(store=store, durable=durable, jobs=None, clock=clock)
         self.scheduled = ScheduledFunctions(store, clock, scheduler, self.engine)
         self.problems = AppProblems(store, clock, scheduler, self.scheduled)
@@ -383,3 +384,41 @@ async def test_a_month_counts_each_days_states(lab):
         "2027-03-21": {"missed": 1},
         "2027-03-22": {"failed": 1},
     }
+
+
+async def test_a_pause_outlasts_a_version_without_the_schedule(lab):
+    async with lab.leader():
+        await lab.scheduled.set_paused(lab.function_id, is_paused=True)
+    await lab.deploy(is_scheduled=False)
+    await lab.deploy()
+    assert (await lab.row()).is_paused
+
+
+async def test_days_that_were_backfilled_at_another_hour_are_not_doubled(lab):
+    async with lab.leader():
+        await lab.backfill(first="2027-03-01", last="2027-03-02")
+        await lab.deploy(**NIGHTLY | {"cron": "0 4 * * *"})
+        await lab.backfill(first="2027-03-01", last="2027-03-03", skip_succeeded=True)
+    assert [f"{each:%d %H:%M}" for each in lab.given] == ["01 02:30", "02 02:30", "03 04:00"]
+
+
+@pytest.mark.parametrize("end", ["succeeded", "failed", "cancelled"])
+async def test_a_run_ends_as_the_calls_that_it_has_left_behind(lab, end):
+    async def spawn_and_return(parent):
+        call_id = await lab.durable.spawn(lab.function_id, [pickle.dumps(((), {}))], parent=parent)
+        lab.held.pop().answer()
+        async with asyncio.timeout(30):
+            while not (lab.held and (await lab.durable.settled(parent)).ended_at_us):
+                lab.cluster.advance(0.01)
+        assert await lab.states() == {21: "running"}
+        return call_id
+
+    async with lab.leader():
+        await lab.night(21, "hang")
+        last = await spawn_and_return(await spawn_and_return((await lab.row()).last_call_id))
+        if end == "cancelled":
+            await lab.engine.cancel_runs(await lab.row(), "ada")
+        else:
+            lab.held[0].answer() if end == "succeeded" else lab.held[0].raise_error()
+        assert (await lab.durable.settled(last)).ended_at_us
+        assert await lab.states() == {21: end}
