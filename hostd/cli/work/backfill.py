@@ -7,7 +7,7 @@ import shlex
 import time
 from collections import Counter
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -54,7 +54,7 @@ def follow_backfill(
         raise
     if (succeeded := counts.pop("succeeded", 0)) == total:
         return
-    if dropped := total - succeeded - counts.total():
+    if dropped := total - succeeded - sum(counts.values()):
         counts["cancelled before their start"] = dropped
     others = ", ".join(f"{count:,} {state}" for state, count in counts.items())
     raise Error(
@@ -67,7 +67,7 @@ def _ended_runs(
     settings: Settings, schedule_id: str, queued: QueuedBackfill
 ) -> Iterator[ScheduleRun]:
     """Yield the runs as they end. Those that are cancelled before their start are left out."""
-    asked_us = dict(zip(queued["due_at_us"], queued["at_us"], strict=True))
+    asked_us = dict(zip(queued["due_at_us"], queued["at_us"]))
     while asked_us:
         window = list(islice(asked_us, WINDOW))
         call = routes.list_schedule_runs(
@@ -92,7 +92,7 @@ def _ended_runs(
 
 
 def _iso(at_us: int) -> str:
-    return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=at_us)).isoformat()
+    return (datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(microseconds=at_us)).isoformat()
 
 
 def _print_run(settings: Settings, run: ScheduleRun) -> None:
