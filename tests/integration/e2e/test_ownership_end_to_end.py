@@ -143,7 +143,7 @@ def hers(daemon, people, tmp_path_factory):
 
 
 OPEN_TO_READERS = (
-    *("/artifacts", "/graph", "/inputs", "/result", "/fires", "/stats"),
+    *("/artifacts", "/graph", "/run", "/inputs", "/result", "/runs", "/days", "/stats"),
     *("/versions", "/artifacts/file"),
 )
 
