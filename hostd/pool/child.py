@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import resource
 import select
 import socket
 import subprocess
@@ -20,6 +21,8 @@ CHECK_EVERY_S: Final = 0.1
 """A cancelled task runs on for at most this long."""
 TRANSFER_TIMEOUT_S: Final = 120.0
 """A large request waits for the start of a process, which is slow on an overloaded host."""
+KEPT_BYTES_MAX: Final = 128 << 20
+"""A process that holds more after a task is ended, since that would count against the next task."""
 
 
 class Child:
@@ -50,6 +53,7 @@ class Child:
             EOFError, OSError: the process has died.
             TaskLostError: the task was cancelled, or hangs.
         """
+        self._limit_memory(task.memory_bytes)
         worker.send(self._link, task.request, task.descriptors)
         replies = select.poll()
         replies.register(self._link, select.POLLIN)
@@ -72,6 +76,21 @@ class Child:
         self._process.kill()
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(wait_s)
+
+    def is_bloated(self) -> bool:
+        """Return whether the process has kept much of the memory that its last task has used."""
+        try:
+            with open(f"/proc/{self._process.pid}/statm", "rb") as file:
+                data_pages = int(file.read().split()[5])
+        except OSError:
+            return False
+        return data_pages * resource.getpagesize() > KEPT_BYTES_MAX
+
+    def _limit_memory(self, limit_bytes: int) -> None:
+        """Limit the heap and the private mappings. Files mapped for reading do not count."""
+        _, hard = resource.getrlimit(resource.RLIMIT_DATA)
+        soft = limit_bytes if hard == resource.RLIM_INFINITY else min(limit_bytes, hard)
+        resource.prlimit(self._process.pid, resource.RLIMIT_DATA, (soft, hard))
 
     def _processor_ns(self) -> int:
         clock = ctypes.c_int()

@@ -62,6 +62,7 @@ class Pool:
         *,
         descriptors: Sequence[int] = (),
         stall_s: float = STALL_S,
+        memory_bytes: int | None = None,
     ) -> Task[T]:
         """Queue a task, and return at once. Each caller bounds the number of its own tasks.
 
@@ -69,8 +70,10 @@ class Pool:
             call: a module's function, or a ``partial`` of one. It is pickled here.
             descriptors: open files, which the function gets as its last positional arguments.
             stall_s: the task is given up when it has used no processor time for so long.
+            memory_bytes: the task fails with TaskMemoryError if it needs more. No task gets more
+                than half of what the daemon may use, which is also the default.
         """
-        task = Task(call, lane, descriptors=descriptors, stall_s=stall_s)
+        task = Task(call, lane, descriptors=descriptors, stall_s=stall_s, memory_bytes=memory_bytes)
         with self._lock:
             self._waiting.setdefault(lane, deque()).append(task)
             self._dispatch()
@@ -83,9 +86,12 @@ class Pool:
         *,
         descriptors: Sequence[int] = (),
         stall_s: float = STALL_S,
+        memory_bytes: int | None = None,
     ) -> T:
         """Submit a task and return its result. A cancelled caller waits until it has stopped."""
-        task = self.submit(call, lane, descriptors=descriptors, stall_s=stall_s)
+        task = self.submit(
+            call, lane, descriptors=descriptors, stall_s=stall_s, memory_bytes=memory_bytes
+        )
         outcome = asyncio.wrap_future(task.outcome)
         try:
             return await asyncio.shield(outcome)
@@ -95,7 +101,10 @@ class Pool:
             raise
 
     def compute[T](self, call: Callable[[], T], lane: Lane) -> T:
-        """Wait for a function without side effects. If the pool loses it, this thread runs it."""
+        """Wait for a function without side effects. If the pool loses it, this thread runs it.
+
+        It is therefore not for work whose memory depends on what a user has sent.
+        """
         try:
             return self.submit(call, lane).result()
         except TaskLostError:
@@ -170,6 +179,10 @@ class Pool:
             _end_child(slot)
             self._release(slot, task.lane)
             return
+        if isinstance(error, MemoryError):
+            error = task.out_of_memory()
+        if slot.child is not None and slot.child.is_bloated():
+            _end_child(slot)
         # The slot is freed first, so that the caller's next task finds this process.
         self._release(slot, task.lane)
         if error is None:

@@ -9,7 +9,8 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from hostd.errors import Error
+from hostd.errors import Error, ResourceExhaustedError
+from hostd.pool.budget import task_bytes_max
 from hostd.pool.worker import DESCRIPTORS_MAX
 
 
@@ -26,15 +27,26 @@ class TaskLostError(Error):
     """A task has no result, because it hung, was cancelled, or lost its process too often."""
 
 
+class TaskMemoryError(ResourceExhaustedError):
+    """A task has reached its limit on memory. It is not repeated, in the pool or elsewhere."""
+
+
 class Task[T]:
     """A call that was handed to the pool. It has its own copies of arguments and descriptors."""
 
     def __init__(
-        self, call: Callable[..., T], lane: Lane, *, descriptors: Sequence[int], stall_s: float
+        self,
+        call: Callable[..., T],
+        lane: Lane,
+        *,
+        descriptors: Sequence[int],
+        stall_s: float,
+        memory_bytes: int | None,
     ) -> None:
         assert len(descriptors) <= DESCRIPTORS_MAX
         self.lane = lane
         self.stall_s = stall_s
+        self.memory_bytes = min(memory_bytes or task_bytes_max(), task_bytes_max())
         self.request = pickle.dumps(call)
         self.is_cancelled = False
         self.outcome: Future[T] = Future()
@@ -48,7 +60,7 @@ class Task[T]:
             self._open_files = stack.pop_all()
 
     def result(self) -> T:
-        """Wait for the function's result. Raises its exception, or TaskLostError."""
+        """Wait for the function's result. Raises its exception, or one of this module."""
         return self.outcome.result()
 
     def succeed(self, result: T) -> None:
@@ -66,4 +78,11 @@ class Task[T]:
         return TaskLostError(
             f"the process for {self.lane.kind} {why}",
             hint="try again; dmesg on the host shows a lack of memory or a bad disk",
+        )
+
+    def out_of_memory(self) -> TaskMemoryError:
+        """Return the error for a task that has reached its limit on memory."""
+        return TaskMemoryError(
+            f"{self.lane.kind} needs more memory than the limit of {self.memory_bytes >> 20:,} MiB",
+            hint="divide the input, or ask for less at a time",
         )

@@ -23,6 +23,8 @@ NICENESS = 5
 """The daemon gets three times a task's share of a core, and no more, since people await tasks."""
 _LENGTH = struct.Struct("<Q")
 _PR_SET_PDEATHSIG = 1
+_OUT_OF_MEMORY = pickle.dumps((None, MemoryError()))
+"""This reply is made in advance, since there may be no memory to make it."""
 
 
 def send(link: socket.socket, data: bytes, descriptors: Sequence[int] = ()) -> None:
@@ -49,6 +51,8 @@ def receive(link: socket.socket) -> tuple[bytearray, list[int]]:
 def _reply_to(request: bytearray, descriptors: list[int]) -> bytes:
     try:
         return pickle.dumps((pickle.loads(request)(*descriptors), None))
+    except MemoryError:
+        return _OUT_OF_MEMORY
     except Exception as error:  # noqa: BLE001 - the task's caller raises it
         import traceback  # noqa: PLC0415 - most processes never need it
 

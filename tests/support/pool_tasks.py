@@ -24,3 +24,19 @@ def read_after_one_death(mark, fd):
 
 def fail(error):
     raise error
+
+
+_kept = []
+
+
+def use_memory(size_bytes, *, is_kept=False):
+    data = bytearray(size_bytes)
+    if is_kept:
+        _kept.append(data)
+    return len(data)
+
+
+def fill_memory():
+    small_objects = []
+    while True:
+        small_objects.append({"number": len(small_objects)})

@@ -11,7 +11,7 @@ import pytest
 
 from hostd.errors import StorageFullError
 from hostd.pool.processes import SPARE_PROCESSES, Pool
-from hostd.pool.tasks import Lane, TaskLostError
+from hostd.pool.tasks import Lane, TaskLostError, TaskMemoryError
 from hostd.pool.worker import NICENESS
 from tests.cluster.lab import wait_for
 from tests.support import pool_tasks
@@ -143,3 +143,23 @@ def test_a_busy_process_ends_with_its_daemon(tmp_path, pytestconfig, end):
         else:
             os.write(daemon.stdin.fileno(), b"\n")
         wait_for("the process has ended", lambda: has_ended(pid))
+
+
+def test_a_task_that_passes_its_limit_on_memory_fails_alone(pool):
+    greedy = pool.submit(pool_tasks.fill_memory, LANE, memory_bytes=100 << 20)
+    bystander = pool.submit(partial(pool_tasks.use_memory, 150 << 20), LANE)
+    with pytest.raises(TaskMemoryError, match="testing needs more memory than the limit of 100 M"):
+        greedy.result()
+    assert bystander.result() == 150 << 20
+
+
+def test_the_daemon_does_not_run_a_task_that_was_too_large_for_the_pool(pool, monkeypatch):
+    monkeypatch.setattr("hostd.pool.tasks.task_bytes_max", lambda: 100 << 20)
+    with pytest.raises(TaskMemoryError):
+        pool.compute(partial(pool_tasks.use_memory, 150 << 20), LANE)
+
+
+def test_a_process_that_keeps_much_memory_is_replaced(pool):
+    first = pool.submit(os.getpid, LANE).result()
+    pool.submit(partial(pool_tasks.use_memory, 150 << 20, is_kept=True), LANE).result()
+    assert pool.submit(os.getpid, LANE).result() != first
