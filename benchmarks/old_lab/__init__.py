@@ -1,0 +1,1 @@
+"""A lab after years of use, and what its commands cost."""
