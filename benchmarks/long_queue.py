@@ -3,6 +3,9 @@
 The floor of the first figure is the same daemon with an empty queue. The pass is over 50 full
 hosts of 8 GPUs and requests of 10 users and 20 shapes: once when nothing fits, once after a job has
 ended. All jobs may be preempted, and the users hold nearly equal parts.
+
+A submission is timed behind 10 and behind 10,000 waiting jobs that all have different sizes. It
+includes the notes and the place in the answer, and the passes that follow.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from hostd.scheduler.plan import History, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.request import AllocationRequest, Demand
 from hostd.scheduler.resources import Resources
+from tests.fakes.unlike_hosts import UnlikeHosts
 
 SHAPES = [
     Demand(cpu=cpu, memory_mib=8_192 * count, gpu=(f"{kind}:{count}",))
@@ -35,6 +39,7 @@ SHAPES = [
 
 USERS = 10
 JOBS = 900
+SUBMISSIONS = 10
 SETTLE_S = 45
 """A new daemon checks its store, and that work must not count as the cost of an empty queue."""
 
@@ -105,6 +110,39 @@ def pass_seconds(hosts: int, requests: int) -> dict[str, object]:
     return {"nothing_fits": nothing_fits, "one_starts": timed_passes(1)}
 
 
+def submission_ms(hosts: int, waiting: int) -> float:
+    """Return the processor time that the scheduler spends on one more job that has to wait."""
+    lab, sizes = UnlikeHosts(), itertools.count(1)
+    for account in full_cluster(hosts).accounts.values():
+        lab.allocator.set_host(account.host)
+    lab.submit("all", gpu=["ANY:8"], copies=hosts, time_limit_s=86_400)
+
+    def submit() -> str:
+        size = next(sizes)
+        wanted = {"memory_mib": size, "gpu": ["ANY:1"], "time_limit_s": 86_400}
+        request = lab.request(f"job-{size}", owner=f"user{size % USERS}", **wanted)
+        lab.allocator.submission_notes(request)
+        lab.allocator.submit(request, lab.take)
+        return str(request.id)
+
+    for _ in range(waiting):
+        submit()
+    lab.timers.advance(10)
+    times = []
+    for _ in range(SUBMISSIONS):
+        begin = time.process_time()
+        assert lab.allocator.waiting(submit()) is not None
+        lab.timers.advance(10)
+        times.append(time.process_time() - begin)
+    return round(1e3 * sum(times) / SUBMISSIONS, 2)
+
+
+def submission_cost(hosts: int, requests: int) -> dict[str, object]:
+    """Compare a submission behind many different jobs with one behind ten."""
+    few, many = submission_ms(hosts, 10), submission_ms(hosts, requests)
+    return {"behind_10_ms": few, "behind_all_ms": many, "vs_10": ratio(many, few)}
+
+
 def share_of_a_core(process: psutil.Process, seconds: float) -> float:
     """In percent, over so many seconds."""
     before = sum(process.cpu_times()[:2])
@@ -152,8 +190,9 @@ def main() -> None:
     figures = {
         "requests": options.requests,
         "pass": pass_seconds(options.hosts, options.requests),
+        "submission": submission_cost(options.hosts, options.requests),
         "idle": idle_cost(options.requests, options.seconds),
-        "bars": {"pass_ms": "< 20", "waiting_pct": "< 2"},
+        "bars": {"pass_ms": "< 20", "waiting_pct": "< 2", "vs_10": "<= 1.2"},
     }
     report("long_queue", figures)
 

@@ -303,6 +303,8 @@ class Ledger:
         self.lab = NOTHING
         """All hosts together, also those that are away."""
         self.all_gpus: Kind = frozenset()
+        self.edition = object()
+        """This is replaced whenever ``asked`` may give other answers."""
         self._counts: dict[str, int] = {}
         self._sizes: dict[str, float] = {}
         self._asked: dict[Shape, Amounts] = {}
@@ -367,6 +369,7 @@ class Ledger:
         sizes = (each.host.capacity for each in self.accounts.values())
         self.lab = reduce(Resources.plus, sizes, NOTHING)
         self.all_gpus = frozenset(gpu.model for gpu in self.lab.gpus)
+        self.edition = object()
         self.costs, self.held, self.holdings, self._asked, self.stopping = {}, {}, {}, {}, set()
         self.scavengers, self.gpus_held, self._counts, self._sizes = {}, {}, {}, {}
         for allocation in self.allocations.values():

@@ -68,6 +68,10 @@ GATHER_S = 0.005
 """Events within this time share a pass."""
 SHORT_QUEUE_MAX = 100
 """Up to this length ``flush`` runs the pass at once, so that a cold start waits for nothing."""
+FEW_LINES_MAX = 32
+"""With more lines, a new request gets a pass only if a trial shows that it changes something."""
+REST_PER_LINE_US = 100
+"""After a pass, the next one waits so long for each line, which leaves the event loop to others."""
 RECLAIM_GATHER_S = 0.25
 """The same for containers that become idle, which warm calls make thousands of times a second."""
 TELL_EVERY_S = scaled(1.0)
@@ -105,7 +109,7 @@ class Allocator:
     volume_wait_of: Callable[[str], str] = staticmethod(lambda _id: "")
     """Returns a sentence if a container waits for another writer's commit."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - a line for each attribute
         self,
         clock: Clock,
         timers: Timers | None = None,
@@ -145,6 +149,8 @@ class Allocator:
         self._plan = Plan()
         self._places: dict[str, int] | None = None
         """Of the requests, in their order; None: to be worked out when somebody asks."""
+        self._newcomers: set[str] = set()
+        """The requests that have joined a long queue since the last pass."""
         self._on_start: dict[str, Callable[[Start], None]] = {}
         self._waiters: dict[str, _Waiter] = {}
         self._reported: dict[str, int] = {}
@@ -161,6 +167,7 @@ class Allocator:
         self._is_passing = False
         self._timer: Timer | None = None
         self._timer_due_us = 0
+        self._rested_at_us = 0
 
     async def run(self) -> None:
         """Run until cancelled; raises what a pass raised: a bug of ours."""
@@ -174,6 +181,7 @@ class Allocator:
         self._demand = DemandWatch(self._clock)
         self.private_fit.answers = {}
         self._on_start.clear()
+        self._newcomers.clear()
         self._reported.clear()
         self._released.clear()
         for allocation_id in tuple(self.ledger.allocations):
@@ -505,7 +513,11 @@ class Allocator:
             self.queue.put(request)
             self.on_volumes(request.volumes)
             self._places, self._forecaster.is_stale = None, True
-            if earlier is not None or not self._waits_behind_its_like(request):
+            if earlier is None and len(self.queue) > SHORT_QUEUE_MAX:
+                self._newcomers.add(request.id)
+            if earlier is not None or not (
+                self._waits_behind_its_like(request) or self._waits_in_trial(request)
+            ):
                 self._changed()
         self._on_start[request.id] = on_start
 
@@ -515,6 +527,30 @@ class Allocator:
         reason = self._plan.reason(first)
         is_full = reason is not None and reason.cause in (Cause.ROOM, Cause.HOST)
         return first.id != request.id and is_full
+
+    def _waits_in_trial(self, request: AllocationRequest) -> bool:
+        """Return whether a pass is needless, as one over a few requests shows, and note the reason.
+
+        A request that waits affects others only by its reservation. So a new one is tried together
+        with the holders of reservations and the first of its line, whatever else waits.
+        """
+        # The starts of the last pass may have changed who is next in line.
+        is_current = not (self._is_due or self._is_passing or self._plan.starts)
+        if not is_current or len(self.queue.lines) <= FEW_LINES_MAX:
+            return False
+        line = request.owner, request.shape
+        holders = _holders(self._plan)
+        few = *holders.values(), self.queue.lines[line][0].request.id, request.id
+        trial = self._planned(self.queue.excerpt(few), None)
+        gets_room = any(e.cause in (Cause.RECLAIM, Cause.STARTS) for e in trial.reasons.values())
+        if gets_room or trial.starts or trial.reclaims or trial.awaiting_data or trial.models:
+            return False
+        if _holders(trial) != holders:
+            return False
+        for key in (line, request.shape):
+            if key in trial.reasons:
+                self._plan.reasons.setdefault(key, trial.reasons[key])
+        return True
 
     def withdraw(self, request_id: str) -> None:
         """Take a request out of the queue; nothing if it does not wait."""
@@ -631,13 +667,18 @@ class Allocator:
             owner=request.owner,
             name=request.name,
             submitted_at_us=request.submitted_at_us,
-            place=self.places()[request_id],
+            place=self._place_of(request_id),
             reason=str(sentence),
             cause=reason.cause.value if reason else "",
             obstacle=sentence.obstacle,
             is_further=request.tier is Tier.FURTHER,
             app_id=request.app_id,
         )
+
+    def _place_of(self, request_id: str) -> int:
+        if self._places is None and request_id in self._newcomers:
+            return self.queue.rough_place(request_id)  # The exact one costs the whole queue.
+        return self.places()[request_id]
 
     def first_waiting(self, limit: int, *, app_id: str = "") -> list[WaitingRequest]:
         """The head of the queue, or of one app's part of it."""
@@ -857,7 +898,9 @@ class Allocator:
             self._pass_later(GATHER_S)
 
     def _pass_later(self, delay_s: float) -> None:
-        due_us = self._clock.monotonic_us() + round(delay_s * 1e6)
+        now_us = self._clock.monotonic_us()
+        delay_s = max(delay_s, (self._rested_at_us - now_us) / 1e6)
+        due_us = now_us + round(delay_s * 1e6)
         if self._timer is not None:
             if self._timer_due_us <= due_us:
                 return
@@ -870,9 +913,12 @@ class Allocator:
             self._timer.cancel()
         self._timer, self._is_due, self._is_passing = None, False, True
         self.passes += 1
+        self._newcomers.clear()
         self._count_usage()
         try:
             self._plan = self._planned(self.queue, cloud)
+            rest_us = len(self.queue.lines) * REST_PER_LINE_US
+            self._rested_at_us = self._clock.monotonic_us() + rest_us
             for start in self._plan.starts:
                 self._start(start)
             for request_id, copies in self._plan.heirs().items():
@@ -919,6 +965,11 @@ class Allocator:
         self.ledger.check()
         assert self._on_start.keys() == {each.id for each in self.queue}
         assert self._reported.keys() <= self.ledger.allocations.keys()
+
+
+def _holders(decided: Plan) -> dict[frozenset[str], str]:
+    """Return the id of the request that holds each reservation."""
+    return {kinds: each.request.id for kinds, each in decided.reservations.items()}
 
 
 def _equipment(host: Host) -> tuple[object, ...]:

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 
 from hostd.scheduler import sparing
 from hostd.scheduler.ledger import Ledger
-from hostd.scheduler.queue import Queue
+from hostd.scheduler.queue import Entry, Queue
 from hostd.scheduler.reasons import unit_of
 from hostd.scheduler.request import AllocationRequest
-from hostd.scheduler.resources import Kind, add_to, amount
+from hostd.scheduler.resources import Amounts, add_to, amount
 from hostd.scheduler.rules import Caps, Rules
 from hostd.scheduler.running_inputs import RunningInputs
 from hostd.scheduler.shares import Shares
@@ -106,25 +106,26 @@ def _beyond_bound(
 ) -> str:
     """Return a warning if an owner has, with ``more`` copies, more long jobs than are spared."""
 
-    def counts(other: AllocationRequest | None) -> bool:
-        if other is None or other.owner != request.owner:
+    def is_long(other: AllocationRequest | None) -> bool:
+        if other is None:
             return False
         return sparing.starts_over(other, rules) and other.stay_us > rules.spare_after_s * 1e6
 
-    if not (rules.preempts and counts(request)):
+    def asked(entry: Entry) -> Amounts | None:
+        return ledger.asked(entry.shape) if is_long(entry.request) else None
+
+    if not (rules.preempts and is_long(request)):
         return ""
-    running = [each for each in ledger.allocations.values() if counts(each.request)]
-    waiting = [(request.shape, more)]
-    for (owner, shape), line in queue.lines.items():
-        if owner == request.owner:
-            waiting.append((shape, sum(e.request.copies for e in line if counts(e.request))))
-    if len({each.gang for each in running}) + sum(copies for _, copies in waiting) < 2:
+    owner, waiting = request.owner, queue.tally("long", (ledger.edition, rules), asked)
+    running = [
+        e for e in ledger.allocations.values() if e.held.owner == owner and is_long(e.request)
+    ]
+    if len({each.gang for each in running}) + waiting.copies[owner] + more < 2:
         return ""  # An owner's only job is not preempted.
-    wanted: dict[Kind, float] = {}
+    wanted = dict(waiting.amounts.get(owner, {}))
+    add_to(wanted, ledger.asked(request.shape), more)
     for job in running:
         add_to(wanted, ledger.amounts(job), 1)
-    for shape, copies in waiting:
-        add_to(wanted, ledger.asked(shape), copies)
     shares = Shares(ledger, queue, rules)
     for kind in ledger.asked(request.shape):
         total = shares.total(kind)

@@ -9,13 +9,15 @@ from __future__ import annotations
 import heapq
 import math
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
+from hostd.scheduler.resources import Amounts, Kind, add_to
 
 DAY_US: Final = 86_400 * 1_000_000
 HOUR_US: Final = DAY_US // 24
@@ -54,15 +56,37 @@ class Entry(NamedTuple):
         return self.submitted_at_us, self.number
 
 
+class Tally:
+    """The sums of what each owner's waiting requests ask for. Their queue keeps them current."""
+
+    def __init__(self, basis: object, asked: Callable[[Entry], Amounts | None]) -> None:
+        self.basis = basis
+        self.amounts: dict[str, dict[Kind, float]] = {}
+        self.copies: Counter[str] = Counter()
+        self._asked = asked
+
+    def count(self, entry: Entry, times: int) -> None:
+        """Add a request, or take it away."""
+        if (asked := self._asked(entry)) is None:
+            return
+        owner, copies = entry.request.owner, entry.request.copies * times
+        add_to(self.amounts.setdefault(owner, {}), asked, copies)
+        self.copies[owner] += copies
+        if not self.copies[owner]:
+            del self.copies[owner], self.amounts[owner]
+
+
 class Queue:
     """Waiting requests by owner and shape: a pass need not look behind one that must wait."""
 
     def __init__(self) -> None:
         self._entries: dict[str, Entry] = {}
         self._lines: dict[tuple[str, Shape], list[Entry]] = {}
+        self._of_owners: dict[str, list[Entry]] = {}
+        self._tallies: dict[str, Tally] = {}
+        self._whole: Queue | None = None
+        """The queue of which this one is an excerpt."""
         self._arrivals = 0
-        self.copies: dict[tuple[str, Shape], int] = {}
-        """How many are wanted in each line."""
         self.served_at_us: dict[tuple[str, Shape], int] = {}
         """When a line last had a start: one that moves is not starved, however old its rest is."""
         self.senior_at_us: dict[str, int] = {}
@@ -85,6 +109,32 @@ class Queue:
         entry = self._entries.get(request_id)
         return None if entry is None else entry.request
 
+    def has_owner(self, owner: str) -> bool:
+        """Return whether any request of an owner waits."""
+        return owner in (self._whole or self)._of_owners
+
+    def tally(self, name: str, basis: object, asked: Callable[[Entry], Amounts | None]) -> Tally:
+        """Return sums by owner. All requests are read only if the basis has changed.
+
+        Args:
+            name: tells the sums apart that a queue keeps.
+            basis: all on which the answers of ``asked`` depend.
+            asked: what one copy of a request counts as, or None if it does not count.
+        """
+        if self._whole is not None:
+            return self._whole.tally(name, basis, asked)
+        if name not in self._tallies or self._tallies[name].basis != basis:
+            self._tallies[name] = Tally(basis, asked)
+            for entry in self._entries.values():
+                self._tallies[name].count(entry, 1)
+        return self._tallies[name]
+
+    def rough_place(self, request_id: str) -> int:
+        """Return a request's place, from 1, as if the owners took equal turns."""
+        entry = self._entries[request_id]
+        turns = bisect_left(self._of_owners[entry.request.owner], entry) + 1
+        return sum(min(len(own), turns) for own in self._of_owners.values())
+
     def put(self, request: AllocationRequest) -> None:
         """Add a request, or replace the one with its id."""
         earlier = self._entries.get(request.id)
@@ -93,9 +143,15 @@ class Queue:
         key = request.owner, entry.shape
         served_at_us = self.served_at_us.get(key)
         self.remove(request.id)
-        self._entries[request.id] = entry
+        self._insert(entry, served_at_us)
+
+    def _insert(self, entry: Entry, served_at_us: int | None) -> None:
+        key = entry.request.owner, entry.shape
+        self._entries[entry.request.id] = entry
         insort(self._lines.setdefault(key, []), entry)
-        self.copies[key] = self.copies.get(key, 0) + request.copies
+        insort(self._of_owners.setdefault(entry.request.owner, []), entry)
+        for tally in self._tallies.values():
+            tally.count(entry, 1)
         if served_at_us is not None:
             self.served_at_us[key] = served_at_us
 
@@ -107,10 +163,15 @@ class Queue:
         key = entry.request.owner, entry.shape
         line = self._lines[key]
         del line[bisect_left(line, entry)]
-        self.copies[key] -= entry.request.copies
         if not line:
-            del self._lines[key], self.copies[key]
+            del self._lines[key]
             self.served_at_us.pop(key, None)
+        own = self._of_owners[entry.request.owner]
+        del own[bisect_left(own, entry)]
+        if not own:
+            del self._of_owners[entry.request.owner]
+        for tally in self._tallies.values():
+            tally.count(entry, -1)
 
     def serve(self, request_id: str, *, now_us: int) -> bool:
         """One copy of a request starts; whether more of it wait."""
@@ -129,8 +190,16 @@ class Queue:
         other = Queue()
         other._entries, other._arrivals = dict(self._entries), self._arrivals
         other._lines = {key: list(line) for key, line in self._lines.items()}
-        other.copies, other.served_at_us = dict(self.copies), dict(self.served_at_us)
-        other.senior_at_us = dict(self.senior_at_us)
+        other._of_owners = {owner: list(own) for owner, own in self._of_owners.items()}
+        other.served_at_us, other.senior_at_us = dict(self.served_at_us), dict(self.senior_at_us)
+        return other
+
+    def excerpt(self, request_ids: Iterable[str]) -> Queue:
+        """Return a queue of a few requests, in which the shares are those of the whole queue."""
+        other = Queue()
+        other._whole, other.senior_at_us = self, self.senior_at_us
+        for entry in filter(None, map(self._entries.get, dict.fromkeys(request_ids))):
+            other._insert(entry, self.served_at_us.get((entry.request.owner, entry.shape)))
         return other
 
     def in_order(
@@ -155,9 +224,10 @@ class Queue:
         """Assert that the indexes agree."""
         lined = [each for line in self._lines.values() for each in line]
         assert sorted(lined) == sorted(self._entries.values())
+        for owner, own in self._of_owners.items():
+            assert own == sorted(each for each in lined if each.request.owner == owner), owner
         for key, line in self._lines.items():
             assert line == sorted(line), key
-            assert self.copies[key] == sum(each.request.copies for each in line), key
             assert {(each.request.owner, each.shape) for each in line} == {key}
 
 

@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from hostd.scheduler.ledger import Ledger
-from hostd.scheduler.queue import Queue
+from hostd.scheduler.queue import Entry, Queue
 from hostd.scheduler.resources import Amounts, Kind, add_to, amount, amounts_of
 from hostd.scheduler.rules import Party, Rules
 
@@ -59,8 +59,7 @@ class Shares:
         self._by_hand = {
             owner: amounts
             for owner, amounts in ledger.by_hand.items()
-            if any(ledger.holdings.get(owner, {}).values())
-            or any(waiting == owner for waiting, _ in queue.copies)
+            if any(ledger.holdings.get(owner, {}).values()) or queue.has_owner(owner)
         }
         for owner, amounts in self._by_hand.items():
             self.add(owner, amounts, 1)
@@ -110,11 +109,13 @@ class Shares:
         demands = {owner: dict(held) for owner, held in self._ledger.holdings.items()}
         for owner, amounts in self._by_hand.items():
             add_to(demands.setdefault(owner, {}), amounts)
-        for (owner, shape), copies in self._queue.copies.items():
-            if shape.work_class != "scavenger":
-                own = demands.setdefault(owner, {})
-                for kind, number in self._ledger.asked(shape).items():
-                    own[kind] = own.get(kind, 0) + number * copies
+        ledger = self._ledger
+
+        def asked(entry: Entry) -> Amounts | None:
+            return None if entry.shape.work_class == "scavenger" else ledger.asked(entry.shape)
+
+        for owner, amounts in self._queue.tally("wanted", ledger.edition, asked).amounts.items():
+            add_to(demands.setdefault(owner, {}), amounts)
         return demands
 
     def wanted(self, kind: Kind) -> dict[str, float]:
