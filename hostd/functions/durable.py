@@ -19,6 +19,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
+import msgspec
+
 from hostd.clock import Clock, retention_time_us
 from hostd.errors import (
     BlobError,
@@ -369,7 +371,8 @@ class DurableCalls:
             function_id=function_id,
         )
         try:
-            await self._store.propose(command)
+            while await self._store.propose(command):
+                command = msgspec.structs.replace(command, is_continued=True)
         finally:  # It may be written although whoever asked has gone.
             self._scheduler.forget_ended(row.id)
             lane = self._lane(function_id)

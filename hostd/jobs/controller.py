@@ -288,12 +288,16 @@ class JobController:
             days, now_us = await self._kept_days(), retention_time_us(self._clock.wall_us())
             before_us = now_us - days * DAY_US if days else 0
             if before_us and await self._store.jobs.count_ended_before(before_us):
-                kept = (*jobs.dependencies.target_ids,)
-                command = ExpireJobs(at_us=now_us, before_us=before_us, kept=kept)
                 with contextlib.suppress(Error):  # The next round tries again.
-                    if await self._store.propose(command) == command.limit:
-                        continue
+                    await self._expire_before(jobs, before_us, days)
             await asyncio.sleep(EXPIRE_EVERY_S)
+
+    async def _expire_before(self, jobs: OpenJobs, before_us: int, days: int) -> None:
+        while days == await self._kept_days():  # An admin who changes the setting stops this.
+            kept = (*jobs.dependencies.target_ids,)
+            command = ExpireJobs(at_us=self._clock.wall_us(), before_us=before_us, kept=kept)
+            if await self._store.propose(command) != command.limit:
+                return
 
 
 def _by_job(tasks: Sequence[TaskRow]) -> dict[str, list[TaskRow]]:

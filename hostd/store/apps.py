@@ -302,11 +302,13 @@ def _add_version(db: sqlite3.Connection, app_id: str, command: PublishApp) -> in
     db.execute("UPDATE apps SET version = ? WHERE id = ?", (version, app_id))
     db.execute(
         "DELETE FROM app_versions WHERE app_id = ?1 AND version <= ?2"
-        " AND version NOT IN (SELECT version FROM calls WHERE app_id = ?1 AND ended_at_us = 0)",
+        " AND NOT EXISTS (SELECT 1 FROM calls WHERE calls.app_id = ?1 AND ended_at_us = 0"
+        " AND calls.version > 0 AND calls.version = app_versions.version)",
         (app_id, version - VERSIONS_KEPT),
     )
     if command.strategy == "recreate":
-        db.execute("UPDATE calls SET version = 0 WHERE app_id = ? AND ended_at_us = 0", (app_id,))
+        sql = "UPDATE calls SET version = 0 WHERE app_id = ? AND ended_at_us = 0 AND version > 0"
+        db.execute(sql, (app_id,))
     db.executemany(
         "INSERT OR IGNORE INTO functions (id, app_id, name) VALUES (?, ?, ?)",
         [

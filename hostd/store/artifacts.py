@@ -9,6 +9,7 @@ from hostd.errors import NotFoundError, ResourceExhaustedError
 from hostd.ids import Digest
 from hostd.model import ArtifactInfo
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import finish, is_deferred
 from hostd.store.reading import Reader
 
 OF_CALL_MAX = 100_000
@@ -24,7 +25,10 @@ CREATE TABLE artifacts (
     at_us       INTEGER NOT NULL,
     PRIMARY KEY (call_id, path)
 ) STRICT;
+CREATE INDEX artifacts_by_time ON artifacts (at_us) WHERE blob != '';
+CREATE INDEX artifact_owners_by_time ON artifacts (at_us) WHERE blob = '';
 """
+_OF_CALL = f"FROM artifacts WHERE call_id = ?1 AND NOT {is_deferred('artifacts', '?1')}"
 
 
 class AddArtifacts(Change, frozen=True, kw_only=True):
@@ -46,10 +50,11 @@ def record_owners(call_id: str, owners: Iterable[str], at_us: int) -> AddArtifac
 
 
 def _add(db: sqlite3.Connection, _index: int, command: AddArtifacts) -> object:
-    found = db.execute("SELECT count(*) FROM artifacts WHERE call_id = ?", (command.call_id,))
+    found = db.execute(f"SELECT count(*) {_OF_CALL}", (command.call_id,))
     if found.fetchone()[0] + len(command.files) > OF_CALL_MAX:
         text = f"call {command.call_id} would have more than {OF_CALL_MAX:,} artifacts"
         raise Reject(ResourceExhaustedError(text, hint="so many belong in a Volume"))
+    finish(db, command.call_id)
     db.executemany(
         "INSERT OR REPLACE INTO artifacts VALUES (?, ?, ?, ?, ?)",
         [(command.call_id, *file, command.at_us) for file in command.files],
@@ -68,7 +73,7 @@ class Artifacts:
 
     async def of_call(self, call_id: str) -> list[ArtifactInfo]:
         """All of one call, by path."""
-        sql = "SELECT path, size_bytes, at_us FROM artifacts WHERE call_id = ? ORDER BY path"
+        sql = f"SELECT path, size_bytes, at_us {_OF_CALL} ORDER BY path"
         return [
             ArtifactInfo(path=row[0], size_bytes=row[1], created_at_us=row[2])
             for row in await self._reader.rows(sql, (call_id,))
@@ -81,12 +86,12 @@ class Artifacts:
 
     async def has_call(self, call_id: str) -> bool:
         """Whether a call has any."""
-        sql = "SELECT 1 FROM artifacts WHERE call_id = ? LIMIT 1"
+        sql = f"SELECT 1 {_OF_CALL} LIMIT 1"
         return bool(await self._reader.rows(sql, (call_id,)))
 
     async def blob(self, call_id: str, path: str) -> Digest:
         """The content of one; NotFoundError."""
-        sql = "SELECT blob FROM artifacts WHERE call_id = ? AND path = ?"
+        sql = f"SELECT blob {_OF_CALL} AND path = ?"
         if not (rows := await self._reader.rows(sql, (call_id, path))):
             raise NotFoundError(
                 f"call {call_id} has no artifact {path[:200]!r}",

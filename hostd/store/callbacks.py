@@ -30,6 +30,9 @@ CREATE TRIGGER callbacks_of_ended AFTER UPDATE OF ended_at_us ON calls
 WHEN old.ended_at_us = 0 AND new.ended_at_us > 0 BEGIN
     UPDATE callbacks SET due_at_us = new.ended_at_us WHERE call_id = new.id;
 END;
+CREATE TRIGGER callback_goes_with_call AFTER DELETE ON calls BEGIN
+    DELETE FROM callbacks WHERE call_id = old.id;
+END;
 """
 
 

@@ -21,16 +21,17 @@ from hostd.ids import AppId, CallId, Digest, FunctionId
 from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
+from hostd.store.engine.deferred_deletions import defer, deferring, is_deferred
 from hostd.store.reading import Reader
-from hostd.store.work.attempts import expire_attempts, record_call_versions
-from hostd.store.work.call_retries import expire_arguments, keep_arguments
+from hostd.store.work.attempts import record_call_versions
+from hostd.store.work.call_retries import keep_arguments
 
 INLINE_BYTES_MAX = 256 * 1024
 """Larger arguments and results are blobs: every voter writes what is in a command."""
 READ_BYTES_MAX = 32 * 2**20
 """One read of results ends when those in the rows themselves take so much."""
 
-TABLES = """
+TABLES = f"""
 CREATE TABLE calls (
     number         INTEGER PRIMARY KEY,  -- order in which they came
     id             TEXT NOT NULL UNIQUE, -- fc-…, made by the client
@@ -53,6 +54,12 @@ CREATE TABLE calls (
 CREATE INDEX calls_open ON calls (function_id, number) WHERE ended_at_us = 0;
 CREATE INDEX calls_ended ON calls (ended_at_us) WHERE ended_at_us > 0;
 CREATE INDEX calls_by_parent ON calls (parent) WHERE parent IS NOT NULL;
+CREATE INDEX calls_begun ON calls (app_id, version) WHERE ended_at_us = 0 AND version > 0;
+CREATE INDEX calls_with_results ON calls (ended_at_us) WHERE ended_at_us > 0 AND NOT is_expired;
+CREATE TRIGGER inputs_go_with_results AFTER UPDATE OF is_expired ON calls
+WHEN new.is_expired BEGIN
+    {deferring("call", "new.id")};
+END;
 
 CREATE TABLE call_inputs (
     call_id   TEXT NOT NULL,             -- calls.id
@@ -286,26 +293,11 @@ def _end_call(db: sqlite3.Connection, ending: Ending, at_us: int) -> None:
     )
 
 
-def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> int:
-    """How many calls lost their results."""
-    db.execute(
-        "DELETE FROM call_inputs WHERE call_id IN (SELECT id FROM calls"
-        " WHERE ended_at_us > 0 AND ended_at_us < ? AND NOT is_expired)",
-        (command.results_before_us,),
-    )
-    expired = db.execute(
-        "UPDATE calls SET is_expired = 1"
-        " WHERE ended_at_us > 0 AND ended_at_us < ? AND NOT is_expired",
-        (command.results_before_us,),
-    ).rowcount
-    db.execute(
-        "DELETE FROM calls WHERE ended_at_us > 0 AND ended_at_us < ?", (command.calls_before_us,)
-    )
-    db.execute("DELETE FROM callbacks WHERE call_id NOT IN (SELECT id FROM calls)")
-    db.execute("DELETE FROM artifacts WHERE at_us < ?", (command.results_before_us,))
-    expire_arguments(db)
-    expire_attempts(db, max(command.results_before_us, command.attempts_before_us))
-    return expired
+def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> None:
+    # The last of these is done first, and a call's inputs go only with its results.
+    defer(db, "old calls", min(command.calls_before_us, command.results_before_us))
+    defer(db, "old attempts", max(command.results_before_us, command.attempts_before_us))
+    defer(db, "old results", command.results_before_us)
 
 
 DOMAIN = Domain(tables=TABLES, commands={ChangeCalls: _change_calls, ExpireCalls: _expire_calls})
@@ -447,12 +439,12 @@ class Calls:
     ) -> list[tuple[Literal["queued", "succeeded", "failed"], int]]:
         """Return the states of a call's inputs in order, each with how many in a row have it."""
         rows = await self._reader.rows(
-            "SELECT state, count(*) FROM ("
+            "SELECT state, count(*) FROM ("  # noqa: S608
             " SELECT state, position,"
             " position - row_number() OVER (PARTITION BY state ORDER BY position) AS run FROM ("
             "  SELECT position, CASE WHEN status IS NULL THEN 'queued'"
             "  WHEN status = 'ok' THEN 'succeeded' ELSE 'failed' END AS state"
-            "  FROM call_inputs WHERE call_id = ?)"
+            f"  FROM call_inputs WHERE call_id = ?1 AND NOT {is_deferred('call', '?1')})"
             ") GROUP BY state, run ORDER BY min(position)",
             (call_id,),
         )
@@ -484,7 +476,7 @@ class Calls:
             Each with the place of its call in ``wanted``.
         """
         rows = await self._reader.rows(
-            "SELECT place, position, status, sizes, result, blob FROM ("
+            "SELECT place, position, status, sizes, result, blob FROM ("  # noqa: S608
             " SELECT place, id, sum(size) OVER (ORDER BY place, at) - size AS bytes_before FROM ("
             " SELECT want.key AS place, position AS at, call_inputs.rowid AS id,"
             " coalesce(length(result), 0) AS size"
@@ -493,6 +485,7 @@ class Calls:
             " WHERE call_id = json_extract(want.value, '$[0]')"
             " AND position >= json_extract(want.value, '$[1]')"
             " AND position < json_extract(want.value, '$[2]')"
+            f" AND NOT {is_deferred('call', "json_extract(want.value, '$[0]')")}"
             " AND status IS NOT NULL ORDER BY want.key, position LIMIT ?)"
             ") AS found CROSS JOIN call_inputs ON call_inputs.rowid = found.id"
             " WHERE bytes_before < ? ORDER BY place, position",

@@ -7,15 +7,17 @@ import sqlite3
 from hostd.model import DictEntry, DictPage, Value
 from hostd.store import objects, replies
 from hostd.store.change import Change, Domain
+from hostd.store.engine.deferred_deletions import deferring
+from hostd.store.objects import CONTENT_ID
 from hostd.store.reading import Reader
 
 PAGE_ENTRIES = 1_000
 PAGE_BYTES = 4 * 2**20
 
-TABLES = """
+TABLES = f"""
 CREATE TABLE dict_entries (
     position    INTEGER PRIMARY KEY,   -- order of insertion
-    dict_id     TEXT NOT NULL,         -- objects.id
+    dict_id     TEXT NOT NULL,         -- objects.content_id
     key         BLOB NOT NULL,         -- the canonical pickle of the key
     data        BLOB NOT NULL,         -- the pickle of the value, unless it is a blob
     blob        TEXT                   -- blake3:…, the blob with the value
@@ -24,11 +26,11 @@ CREATE UNIQUE INDEX dict_entries_by_key ON dict_entries (dict_id, key);
 CREATE INDEX dict_entries_by_dict ON dict_entries (dict_id, position);
 CREATE INDEX dict_entries_by_blob ON dict_entries (blob) WHERE blob IS NOT NULL;
 CREATE TRIGGER dict_entries_go AFTER DELETE ON objects WHEN old.kind = 'dict' BEGIN
-    DELETE FROM dict_entries WHERE dict_id = old.id;
+    {deferring("dict", "old.content_id")};
 END;
 
 CREATE TABLE dict_lengths (
-    dict_id  TEXT PRIMARY KEY,         -- objects.id
+    dict_id  TEXT PRIMARY KEY,         -- objects.content_id
     entries  INTEGER NOT NULL          -- its rows in dict_entries; a dict without any has no row
 ) STRICT, WITHOUT ROWID;
 CREATE TRIGGER dict_lengths_grow AFTER INSERT ON dict_entries BEGIN
@@ -39,7 +41,7 @@ CREATE TRIGGER dict_lengths_shrink AFTER DELETE ON dict_entries BEGIN
     UPDATE dict_lengths SET entries = entries - 1 WHERE dict_id = old.dict_id;
     DELETE FROM dict_lengths WHERE dict_id = old.dict_id AND entries = 0;
 END;
-"""
+"""  # noqa: S608 - constants
 
 # --- commands -------------------------------------------------------------------------------------
 
@@ -74,26 +76,26 @@ _REPLACE = "UPDATE SET data = excluded.data, blob = excluded.blob"
 
 
 def _put(db: sqlite3.Connection, _index: int, command: PutEntries) -> int:
-    objects.require(db, command.dict_id, "dict")
+    content_id = objects.require(db, command.dict_id, "dict")
     done = replies.recall(db, command.request_id, int)
     if done is not None:
         return done
     written = db.executemany(
         _ADD + ("NOTHING" if command.only_absent else _REPLACE),
-        [(command.dict_id, e.key, e.value.data, e.value.blob) for e in command.entries],
+        [(content_id, e.key, e.value.data, e.value.blob) for e in command.entries],
     ).rowcount
     replies.remember(db, command.request_id, command.at_us, written)
     return written
 
 
 def _pop(db: sqlite3.Connection, _index: int, command: PopEntry) -> Value | None:
-    objects.require(db, command.dict_id, "dict")
+    content_id = objects.require(db, command.dict_id, "dict")
     done = replies.recall(db, command.request_id, Value)
     if done is not None:
         return done
     row = db.execute(
         "DELETE FROM dict_entries WHERE dict_id = ? AND key = ? RETURNING data, blob",
-        (command.dict_id, command.key),
+        (content_id, command.key),
     ).fetchone()
     if row is None:
         return None
@@ -103,9 +105,13 @@ def _pop(db: sqlite3.Connection, _index: int, command: PopEntry) -> Value | None
     return value
 
 
-def _clear(db: sqlite3.Connection, _index: int, command: ClearDict) -> int:
-    objects.require(db, command.dict_id, "dict")
-    return db.execute("DELETE FROM dict_entries WHERE dict_id = ?", (command.dict_id,)).rowcount
+def _clear(db: sqlite3.Connection, index: int, command: ClearDict) -> int:
+    content_id = objects.require(db, command.dict_id, "dict")
+    found = db.execute("SELECT entries FROM dict_lengths WHERE dict_id = ?", (content_id,))
+    if (row := found.fetchone()) is None:
+        return 0
+    objects.replace_content(db, index, content_id, "dict")
+    return int(row[0])
 
 
 DOMAIN = Domain(
@@ -129,13 +135,13 @@ class Dicts:
 
     async def value(self, dict_id: str, key: bytes) -> Value | None:
         """The value of the entry with this key."""
-        sql = "SELECT data, blob FROM dict_entries WHERE dict_id = ? AND key = ?"
+        sql = f"SELECT data, blob FROM dict_entries WHERE dict_id = {CONTENT_ID} AND key = ?"  # noqa: S608
         rows = await self._reader.rows(sql, (dict_id, key))
         return Value(data=rows[0][0], blob=rows[0][1]) if rows else None
 
     async def length(self, dict_id: str) -> int:
         """How many entries there are."""
-        sql = "SELECT entries FROM dict_lengths WHERE dict_id = ?"
+        sql = f"SELECT entries FROM dict_lengths WHERE dict_id = {CONTENT_ID}"  # noqa: S608
         rows = await self._reader.rows(sql, (dict_id,))
         return int(rows[0][0]) if rows else 0
 
@@ -145,7 +151,7 @@ class Dicts:
         rows = await self._reader.rows(
             f"SELECT position, key, {columns} FROM (SELECT *, sum(length(data) + length(key))"  # noqa: S608 - two constants
             " OVER (ORDER BY position) - length(data) AS before FROM (SELECT * FROM dict_entries"
-            " WHERE dict_id = ? AND position > ? ORDER BY position LIMIT ?))"
+            f" WHERE dict_id = {CONTENT_ID} AND position > ? ORDER BY position LIMIT ?))"
             " WHERE before < ? ORDER BY position",
             (dict_id, after, PAGE_ENTRIES, PAGE_BYTES),
         )

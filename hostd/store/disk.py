@@ -23,7 +23,9 @@ import os
 import sqlite3
 import struct
 import zlib
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from itertools import accumulate
 from pathlib import Path
 
 import msgspec
@@ -32,10 +34,11 @@ from hostd.errors import Error, InternalError, StorageFullError, VersionMismatch
 from hostd.log import get_logger
 from hostd.model.policy import Policy
 from hostd.store import schema, snapshot
-from hostd.store.access.grants import Grants, current_grants
+from hostd.store.access.grants import GrantsCache
 from hostd.store.access.policy import policy_of
 from hostd.store.change import Change
 from hostd.store.engine.applying import Outcome, apply_command, apply_entry
+from hostd.store.engine.deferred_deletions import has_deferred
 from hostd.store.engine.switch import BeginSwitch, switch_of
 from hostd.store.files.ballast import BALLAST_BYTES, START_BYTES, Ballast
 from hostd.store.files.newest_versions import NewestVersions
@@ -49,9 +52,12 @@ LOG_ROWS_MAX = 100_000
 """Kept at most for members that are further behind; beyond it they get a copy of the state."""
 TRUNCATE_EVERY = 1_000
 """Rows deleted at a time: one cheap range delete instead of one per commit."""
+TRUNCATE_BYTES_MAX = 8 * 2**20
+"""Of large commands, fewer are deleted at a time."""
 CHECKPOINT_COMMITS = 256
+CHECKPOINT_ROWS = 5_000
 CHECKPOINT_BYTES = 4 * 2**20
-"""Checkpoint after so many commits or command bytes: keeps the WAL at some MB."""
+"""Checkpoint after so many commits, changed rows or command bytes: keeps the WAL at some MB."""
 BUSY_MS = 5_000
 """Readers never block the writer in WAL mode; this covers a person's sqlite3 shell."""
 
@@ -95,10 +101,14 @@ class Disk:
         """Called in the writing thread when a new switch has been applied."""
         self.policy = Policy()
         """As of ``applied``."""
-        self.grants = Grants()
+        self.grants = GrantsCache()
         """As of ``applied``."""
         self.newest_versions = NewestVersions()
         """As of ``applied``."""
+        self.has_deferred_deletions = False
+        """As of ``applied``."""
+        self.deletions_changed: Callable[[], None] = lambda: None
+        """Called in the writing thread when ``has_deferred_deletions`` has changed."""
         self.etcd_log = ""
         """The name in etcd of the log that this state follows; empty: the embedded engine's."""
         self._joins = joins
@@ -109,6 +119,7 @@ class Disk:
         self._is_checkpoint_stuck = False
         self._commits = 0
         self._bytes = 0
+        self._rows_at_checkpoint = 0
         self._applied_fd = -1
         self._db: sqlite3.Connection | None = None
 
@@ -175,7 +186,7 @@ class Disk:
         ).fetchone()
         self.etcd_log = schema.etcd_log_of(db)
         self._check_log()
-        self.grants = current_grants(db, Grants())  # Another state may have the same count.
+        self.grants.load(db)
         self.newest_versions.load(db)
         self._read_changes()
 
@@ -183,8 +194,11 @@ class Disk:
         """Read what commands change and what others need without I/O."""
         db, before = self._open_db(), self.switch
         self.policy, self.switch = policy_of(db), switch_of(db)
-        self.grants = current_grants(db, self.grants)
+        self.grants.update(db)
         self.newest_versions.update(db)
+        if has_deferred(db) != self.has_deferred_deletions:
+            self.has_deferred_deletions = not self.has_deferred_deletions
+            self.deletions_changed()
         if self.switch is not None and self.switch != before:
             self.switch_begun(self.switch)
 
@@ -468,6 +482,11 @@ class Disk:
         keep_from = index - LOG_ROWS_KEPT + 1 if self.keep_from is None else self.keep_from
         if keep_from - self.log_first < TRUNCATE_EVERY:
             return self.log_first
+        keep_from = min(keep_from, self.log_first + 2 * TRUNCATE_EVERY)
+        sql = "SELECT json_group_array(length(command)) FROM log WHERE log_index < ?"
+        (sizes,) = self._open_db().execute(sql, (keep_from,)).fetchone()
+        sums = list(accumulate(msgspec.json.decode(sizes, type=list[int])))
+        keep_from = min(keep_from, self.log_first + 1 + bisect_left(sums, TRUNCATE_BYTES_MAX))
         self._forget_before(keep_from)
         return keep_from
 
@@ -484,7 +503,9 @@ class Disk:
         self._read_changes()
         self._commits += 1
         self._bytes += size
-        if self._commits >= CHECKPOINT_COMMITS or self._bytes >= CHECKPOINT_BYTES:
+        rows = self._open_db().total_changes - self._rows_at_checkpoint
+        is_large = self._bytes >= CHECKPOINT_BYTES or rows >= CHECKPOINT_ROWS
+        if self._commits >= CHECKPOINT_COMMITS or is_large:
             self._checkpoint()
             self._ballast.refill()
 
@@ -496,6 +517,7 @@ class Disk:
 
     def _checkpoint(self) -> None:
         self._commits = self._bytes = 0
+        self._rows_at_checkpoint = self._open_db().total_changes
         try:
             self._open_db().execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         except sqlite3.OperationalError as error:

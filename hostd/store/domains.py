@@ -53,7 +53,7 @@ from hostd.store.access import (
 from hostd.store.change import Apply, Change, Domain
 from hostd.store.cloud import cloud_state as cloud
 from hostd.store.cloud import former_workers, guests, rented
-from hostd.store.engine import switch
+from hostd.store.engine import deferred_deletions, switch
 from hostd.store.files import (
     attempt_files,
     attempt_results,
@@ -188,6 +188,7 @@ DOMAINS: tuple[Domain, ...] = (
     history_limit.DOMAIN,
     volume_locks.DOMAIN,
     grants.DOMAIN,
+    deferred_deletions.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode_stored(data))),
 )
 
@@ -243,4 +244,6 @@ def apply(db: sqlite3.Connection, index: int, command: Change) -> object:
         Reject: the command does not fit the state; the database is unchanged.
     """
     assert index > 0, index
-    return _APPLY[type(command)](db, index, command)
+    answer = _APPLY[type(command)](db, index, command)
+    deferred_deletions.begin_new(db)
+    return answer

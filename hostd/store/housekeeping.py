@@ -1,4 +1,4 @@
-"""Drops what has expired: one command when there is something to drop, at most once a minute.
+"""Drops what has expired, at most once a minute, and carries on the deferred deletions.
 
 What expired is invisible from its moment on; this only gives its space back.
 """
@@ -12,9 +12,9 @@ from hostd.clock import Clock, retention_time_us
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.cloud.former_workers import ExpireWorkers
+from hostd.store.engine.deferred_deletions import ContinueDeletions
 from hostd.store.files.deleted_volumes import DropDeletedVolumes
 from hostd.store.files.read_leases import DropExpiredReadLeases
-from hostd.store.files.retired_versions import DropUnreadVersions
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from hostd.store.objects import DropExpiredObjects
 from hostd.store.queues import DropExpiredPartitions
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 EVERY_S = 60.0
+REST_FACTOR = 2
+"""After a step of a deletion, the writer is left to others for so many times as long."""
 
 
 class Housekeeper:
@@ -36,7 +38,24 @@ class Housekeeper:
         self._clock = clock
 
     async def run(self) -> None:
-        """Look once a minute, for ever."""
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._continue_deletions())
+            await self._sweep_regularly()
+
+    async def _continue_deletions(self) -> None:
+        while True:
+            await self._store.wait_deferred_deletions()
+            began_us = self._clock.monotonic_us()
+            try:
+                await self._store.propose(ContinueDeletions(at_us=self._clock.wall_us()))
+                pause_s = REST_FACTOR * (self._clock.monotonic_us() - began_us) / 1e6
+            except Error as error:
+                log.warning("deleted rows stay for now", error=str(error))
+                pause_s = EVERY_S
+            await asyncio.sleep(min(pause_s, EVERY_S))
+
+    async def _sweep_regularly(self) -> None:
         while True:
             await asyncio.sleep(EVERY_S)
             try:
@@ -60,8 +79,8 @@ class Housekeeper:
             await store.propose(ExpireWorkers(at_us=wall_us))
         if await store.read_leases.has_expired(now_us):
             await store.propose(DropExpiredReadLeases(at_us=now_us))
-        if await store.retired_versions.has_unread(now_us):
-            await store.propose(DropUnreadVersions(at_us=now_us))
+        for command in await store.retired_versions.drops_of_unread(now_us):
+            await store.propose(command)
         for copy in await store.rollback.kept():
             if copy.kept_until_us < now_us:
                 why = "a week has passed"

@@ -53,6 +53,8 @@ CREATE TABLE uploads (
     size_bytes  INTEGER NOT NULL,      -- its length
     at_us       INTEGER NOT NULL       -- when it was uploaded last
 ) STRICT;
+CREATE INDEX uploads_by_digest ON uploads (digest);
+CREATE INDEX uploads_by_time ON uploads (at_us);
 """
 
 # --- commands -------------------------------------------------------------------------------------
@@ -248,7 +250,6 @@ def _record_uploads(db: sqlite3.Connection, _index: int, command: RecordUploads)
 def _forget_uploads(db: sqlite3.Connection, _index: int, command: ForgetUploads) -> object:
     digests = msgspec.json.encode(command.digests).decode()
     db.execute("DELETE FROM uploads WHERE digest IN (SELECT value FROM json_each(?))", (digests,))
-    db.execute("DELETE FROM upload_requests WHERE at_us NOT IN (SELECT at_us FROM uploads)")
     return None
 
 

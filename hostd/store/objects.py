@@ -21,6 +21,7 @@ from hostd.model.sharing import LAB
 from hostd.store.access.grants import grant
 from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import Kind, defer, finish
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -31,11 +32,15 @@ CREATE TABLE objects (
     name           TEXT NOT NULL,      -- of ephemeral ones: the id
     owner          TEXT NOT NULL,      -- users.id of who made it; '': no user did
     expires_at_us  INTEGER NOT NULL,   -- ephemeral: when the holder counts as gone; 0: never
-    created_at_us  INTEGER NOT NULL
+    created_at_us  INTEGER NOT NULL,
+    content_id     TEXT NOT NULL DEFAULT ''  -- the key of its entries or items; new after a clear
 ) STRICT;
+CREATE INDEX objects_by_content ON objects (content_id);
 CREATE INDEX objects_by_name ON objects (kind, environment, name);
 CREATE INDEX objects_by_expiry ON objects (expires_at_us) WHERE expires_at_us > 0;
 """
+CONTENT_ID = "(SELECT content_id FROM objects WHERE id = ?1)"
+"""SQL for the key under which the dict or queue of the first parameter has its rows."""
 
 # --- commands -------------------------------------------------------------------------------------
 
@@ -86,11 +91,19 @@ class DropExpiredObjects(Change, frozen=True, kw_only=True):
 # --- what they do ---------------------------------------------------------------------------------
 
 
-def require(db: sqlite3.Connection, object_id: str, kind: ObjectKind) -> None:
-    """Reject a command about an object that is not there."""
-    row = db.execute("SELECT kind FROM objects WHERE id = ?", (object_id,)).fetchone()
+def require(db: sqlite3.Connection, object_id: str, kind: ObjectKind) -> str:
+    """Reject a command about an object that is not there, or else return its ``content_id``."""
+    row = db.execute("SELECT kind, content_id FROM objects WHERE id = ?", (object_id,)).fetchone()
     if row is None or row[0] != kind:
         raise Reject(missing(kind, object_id))
+    return str(row[1])
+
+
+def replace_content(db: sqlite3.Connection, index: int, content_id: str, kind: Kind) -> None:
+    """Empty a dict or a queue by giving it a new key, and defer the deletion of its old rows."""
+    sql = "UPDATE objects SET content_id = id || '/' || ? WHERE content_id = ?"
+    db.execute(sql, (index, content_id))
+    defer(db, kind, content_id)
 
 
 def missing(kind: ObjectKind, ref: str, environment: str = "main") -> NotFoundError:
@@ -133,9 +146,10 @@ def create_object(db: sqlite3.Connection, _index: int, command: CreateObject) ->
     # A repeated command, after the object was renamed.
     if db.execute("SELECT 1 FROM objects WHERE id = ?", (command.id,)).fetchone() is not None:
         return command.id
+    finish(db, command.id)
     db.execute(
-        "INSERT INTO objects (id, kind, environment, name, owner, expires_at_us, created_at_us)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?)",
+        "INSERT INTO objects (id, kind, environment, name, owner, expires_at_us, created_at_us,"
+        " content_id) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?1)",
         (
             command.id,
             command.object_kind,
@@ -175,16 +189,14 @@ def _keep(db: sqlite3.Connection, _index: int, command: KeepObjects) -> int:
     return db.execute(
         "UPDATE objects SET expires_at_us = ? WHERE expires_at_us > 0"
         " AND id NOT IN (SELECT copy_id FROM served_weights)"
-        " AND id NOT IN (SELECT volume_id FROM live_volumes WHERE job_id != '')"
+        " AND NOT EXISTS (SELECT 1 FROM live_volumes WHERE volume_id = objects.id AND job_id != '')"
         " AND id IN (SELECT value FROM json_each(?))",
         (max(1, command.expires_at_us), wanted),
     ).rowcount
 
 
-def _drop_expired(db: sqlite3.Connection, _index: int, command: DropExpiredObjects) -> int:
-    return db.execute(
-        "DELETE FROM objects WHERE expires_at_us > 0 AND expires_at_us < ?", (command.at_us,)
-    ).rowcount
+def _drop_expired(db: sqlite3.Connection, _index: int, command: DropExpiredObjects) -> None:
+    defer(db, "old objects", command.at_us)
 
 
 DOMAIN = Domain(

@@ -15,6 +15,7 @@ import msgspec
 
 from hostd.errors import AlreadyExistsError
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import expire
 from hostd.store.reading import Reader
 
 KEPT_US = 3_600 * 1_000_000
@@ -48,8 +49,9 @@ def _once(apply: ApplyEncoded, db: sqlite3.Connection, index: int, once: Once) -
         raise Reject(AlreadyExistsError("this request has taken effect already"))
     result = apply(db, index, bytes(once.command))
     answer = msgspec.json.encode(result if once.answer is None else once.answer)
-    db.execute("DELETE FROM answers WHERE at_us < ?", (oldest_us,))
-    db.execute("INSERT INTO answers VALUES (?, ?, ?)", (once.request_id, once.at_us, answer))
+    expire(db, "old answers", oldest_us)
+    row = once.request_id, once.at_us, answer
+    db.execute("INSERT OR REPLACE INTO answers VALUES (?, ?, ?)", row)
     return result
 
 

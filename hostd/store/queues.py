@@ -16,7 +16,9 @@ from hostd.errors import QueueFullError, ResourceExhaustedError
 from hostd.model import QueueItems, Value
 from hostd.store import objects, replies
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import defer, deferring
 from hostd.store.images import NEVER_US
+from hostd.store.objects import CONTENT_ID
 from hostd.store.reading import Reader
 
 ITEMS_MAX = 5_000
@@ -29,9 +31,9 @@ ANSWER_BYTES = 4 * 2**20
 """Items of one answer: more are left for the next."""
 EMPTY_KEPT_US = 86_400 * 1_000_000
 
-TABLES = """
+TABLES = f"""
 CREATE TABLE queue_partitions (
-    queue_id       TEXT NOT NULL,      -- objects.id
+    queue_id       TEXT NOT NULL,      -- objects.content_id
     partition      TEXT NOT NULL,      -- '': the default one
     first          INTEGER NOT NULL,   -- position of the item at the front
     next           INTEGER NOT NULL,   -- position that the next item gets; first: it is empty
@@ -51,12 +53,25 @@ CREATE TABLE queue_items (
 ) STRICT;
 CREATE INDEX queue_items_by_blob ON queue_items (blob) WHERE blob IS NOT NULL;
 CREATE TRIGGER queue_partitions_go AFTER DELETE ON objects WHEN old.kind = 'queue' BEGIN
-    DELETE FROM queue_partitions WHERE queue_id = old.id;
+    {deferring("queue", "old.content_id")};
 END;
 CREATE TRIGGER queue_items_go AFTER DELETE ON queue_partitions BEGIN
     DELETE FROM queue_items WHERE queue_id = old.queue_id AND partition = old.partition;
 END;
-"""
+
+CREATE TABLE partition_counts (
+    queue_id    TEXT PRIMARY KEY,      -- objects.content_id
+    partitions  INTEGER NOT NULL       -- its rows in queue_partitions; without any it has no row
+) STRICT, WITHOUT ROWID;
+CREATE TRIGGER partition_counts_grow AFTER INSERT ON queue_partitions BEGIN
+    INSERT INTO partition_counts VALUES (new.queue_id, 1)
+        ON CONFLICT (queue_id) DO UPDATE SET partitions = partitions + 1;
+END;
+CREATE TRIGGER partition_counts_shrink AFTER DELETE ON queue_partitions BEGIN
+    UPDATE partition_counts SET partitions = partitions - 1 WHERE queue_id = old.queue_id;
+    DELETE FROM partition_counts WHERE queue_id = old.queue_id AND partitions = 0;
+END;
+"""  # noqa: S608 - constants
 
 # --- commands -------------------------------------------------------------------------------------
 
@@ -121,13 +136,12 @@ def _live(db: sqlite3.Connection, queue_id: str, partition: str, at_us: int) -> 
 
 def _put(db: sqlite3.Connection, _index: int, command: PutItems) -> int:
     """How many items the partition has now."""
-    objects.require(db, command.queue_id, "queue")
+    queue, partition = objects.require(db, command.queue_id, "queue"), command.partition
     done = replies.recall(db, command.request_id, int)
     if done is not None:
         return done
-    queue, partition = command.queue_id, command.partition
     live = _live(db, queue, partition, command.at_us)
-    _check_room(db, command, live)
+    _check_room(db, queue, command, live)
     if live is None:
         db.execute(
             "DELETE FROM queue_partitions WHERE queue_id = ? AND partition = ?", (queue, partition)
@@ -150,7 +164,9 @@ def _put(db: sqlite3.Connection, _index: int, command: PutItems) -> int:
     return position - first
 
 
-def _check_room(db: sqlite3.Connection, command: PutItems, live: _Partition | None) -> None:
+def _check_room(
+    db: sqlite3.Connection, queue: str, command: PutItems, live: _Partition | None
+) -> None:
     there = live.next - live.first if live is not None else 0
     if there + len(command.items) > ITEMS_MAX:
         raise Reject(
@@ -160,30 +176,32 @@ def _check_room(db: sqlite3.Connection, command: PutItems, live: _Partition | No
                 hint="take items first, or use more partitions",
             )
         )
-    if live is None:
-        sql = "SELECT count(*) FROM queue_partitions WHERE queue_id = ?"
-        if db.execute(sql, (command.queue_id,)).fetchone()[0] >= PARTITIONS_MAX:
-            raise Reject(
-                ResourceExhaustedError(f"queue has {PARTITIONS_MAX} partitions, the limit")
-            )
+    if live is None and _count_partitions(db, queue) >= PARTITIONS_MAX:
+        raise Reject(ResourceExhaustedError(f"queue has {PARTITIONS_MAX} partitions, the limit"))
 
 
-def _move_front(db: sqlite3.Connection, command: TakeItems | ReturnItems, first: int) -> None:
+def _count_partitions(db: sqlite3.Connection, queue: str) -> int:
+    found = db.execute("SELECT partitions FROM partition_counts WHERE queue_id = ?", (queue,))
+    return int((found.fetchone() or (0,))[0])
+
+
+def _move_front(
+    db: sqlite3.Connection, queue: str, command: TakeItems | ReturnItems, first: int
+) -> None:
     """Set a partition's first position. A lasting partition expires only while it is empty."""
     db.execute(
         "UPDATE queue_partitions SET first = ?3,"
         " expires_at_us = iif(is_lasting, iif(?3 = next, ?4, ?5), expires_at_us)"
         " WHERE queue_id = ?1 AND partition = ?2",
-        (command.queue_id, command.partition, first, command.at_us + EMPTY_KEPT_US, NEVER_US),
+        (queue, command.partition, first, command.at_us + EMPTY_KEPT_US, NEVER_US),
     )
 
 
 def _take(db: sqlite3.Connection, _index: int, command: TakeItems) -> QueueItems:
-    objects.require(db, command.queue_id, "queue")
+    queue, partition = objects.require(db, command.queue_id, "queue"), command.partition
     done = replies.recall(db, command.request_id, QueueItems)
     if done is not None:
         return done
-    queue, partition = command.queue_id, command.partition
     live = _live(db, queue, partition, command.at_us)
     if live is None or live.first == live.next:
         return QueueItems(items=[])
@@ -203,7 +221,7 @@ def _take(db: sqlite3.Connection, _index: int, command: TakeItems) -> QueueItems
     first = live.first + len(items)
     key = (queue, partition, first)
     db.execute("DELETE FROM queue_items WHERE queue_id = ? AND partition = ? AND position < ?", key)
-    _move_front(db, command, first)
+    _move_front(db, queue, command, first)
     taken = QueueItems(items=items, last=first - 1, more=first < end)
     blobs = [item.blob for item in items if item.blob is not None]
     replies.remember(db, command.request_id, command.at_us, taken, blobs)
@@ -211,35 +229,35 @@ def _take(db: sqlite3.Connection, _index: int, command: TakeItems) -> QueueItems
 
 
 def _return(db: sqlite3.Connection, _index: int, command: ReturnItems) -> int:
-    objects.require(db, command.queue_id, "queue")
+    queue = objects.require(db, command.queue_id, "queue")
     taken = replies.recall(db, command.request_id, QueueItems) or QueueItems(items=[])
-    live = _live(db, command.queue_id, command.partition, command.at_us)
+    live = _live(db, queue, command.partition, command.at_us)
     if live is not None and taken.items:
-        key = (command.queue_id, command.partition)
+        key = (queue, command.partition)
         first = live.first - len(taken.items)
         db.executemany(
             "INSERT INTO queue_items (queue_id, partition, position, data, blob)"
             " VALUES (?, ?, ?, ?, ?)",
             [(*key, at, v.data, v.blob) for at, v in enumerate(taken.items, first)],
         )
-        _move_front(db, command, first)
+        _move_front(db, queue, command, first)
     replies.remember(db, command.request_id, command.at_us, QueueItems(items=[]))
     return len(taken.items)
 
 
-def _clear(db: sqlite3.Connection, _index: int, command: ClearQueue) -> int:
+def _clear(db: sqlite3.Connection, index: int, command: ClearQueue) -> int:
     """How many partitions were dropped."""
-    objects.require(db, command.queue_id, "queue")
-    return db.execute(
-        "DELETE FROM queue_partitions WHERE queue_id = ?1 AND (?2 IS NULL OR partition = ?2)",
-        (command.queue_id, command.partition),
-    ).rowcount
+    queue = objects.require(db, command.queue_id, "queue")
+    if command.partition is not None:
+        sql = "DELETE FROM queue_partitions WHERE queue_id = ? AND partition = ?"
+        return db.execute(sql, (queue, command.partition)).rowcount
+    if partitions := _count_partitions(db, queue):
+        objects.replace_content(db, index, queue, "queue")
+    return partitions
 
 
-def _drop_expired(db: sqlite3.Connection, _index: int, command: DropExpiredPartitions) -> int:
-    return db.execute(
-        "DELETE FROM queue_partitions WHERE expires_at_us <= ?", (command.at_us,)
-    ).rowcount
+def _drop_expired(db: sqlite3.Connection, _index: int, command: DropExpiredPartitions) -> None:
+    defer(db, "old partitions", command.at_us)
 
 
 DOMAIN = Domain(
@@ -264,9 +282,10 @@ class Queues:
 
     async def length(self, queue_id: str, partition: str | None, *, now_us: int) -> int:
         """How many items a partition has; None: all partitions together."""
+        chosen = "?2 IS NULL" if partition is None else "partition = ?2"
         rows = await self._reader.rows(
-            "SELECT coalesce(sum(next - first), 0) FROM queue_partitions"
-            " WHERE queue_id = ?1 AND (?2 IS NULL OR partition = ?2) AND expires_at_us > ?3",
+            "SELECT coalesce(sum(next - first), 0) FROM queue_partitions"  # noqa: S608
+            f" WHERE queue_id = {CONTENT_ID} AND {chosen} AND expires_at_us > ?3",
             (queue_id, partition, now_us),
         )
         return int(rows[0][0])
@@ -276,10 +295,10 @@ class Queues:
     ) -> bool:
         """Whether ``TakeItems`` would answer with items: new ones, or those of its first try."""
         rows = await self._reader.rows(
-            "SELECT EXISTS (SELECT 1 FROM replies WHERE request_id = ?) OR EXISTS ("
-            "SELECT 1 FROM queue_partitions WHERE queue_id = ? AND partition = ? AND first < next"
-            " AND expires_at_us > ?)",
-            (request_id, queue_id, partition, now_us),
+            "SELECT EXISTS (SELECT 1 FROM replies WHERE request_id = ?4) OR EXISTS ("  # noqa: S608
+            f"SELECT 1 FROM queue_partitions WHERE queue_id = {CONTENT_ID} AND partition = ?2"
+            " AND first < next AND expires_at_us > ?3)",
+            (queue_id, partition, now_us, request_id),
         )
         return bool(rows[0][0])
 
@@ -288,8 +307,9 @@ class Queues:
         if not await self.length(queue_id, partition, now_us=now_us):
             return QueueItems(items=[], last=after)
         rows = await self._reader.rows(
-            "SELECT position, data, blob FROM (SELECT *, sum(length(data)) OVER (ORDER BY position)"
-            " - length(data) AS before FROM (SELECT * FROM queue_items WHERE queue_id = ?"
+            "SELECT position, data, blob FROM (SELECT *, sum(length(data)) OVER (ORDER BY position)"  # noqa: S608
+            " - length(data) AS before FROM (SELECT * FROM queue_items"
+            f" WHERE queue_id = {CONTENT_ID}"
             " AND partition = ? AND position > ? ORDER BY position LIMIT 1000)) WHERE before < ?",
             (queue_id, partition, after, ANSWER_BYTES),
         )

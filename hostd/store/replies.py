@@ -15,6 +15,7 @@ import msgspec
 
 from hostd.errors import ConflictError
 from hostd.store.change import Domain, Reject
+from hostd.store.engine.deferred_deletions import expire
 
 KEPT_US = 40 * 60 * 1_000_000
 """Code in containers tries for half an hour; a leader's clock may be some minutes off."""
@@ -52,7 +53,7 @@ def remember(
     db: sqlite3.Connection, request_id: str, at_us: int, reply: Any, blobs: Iterable[str] = ()
 ) -> None:
     """Keep an answer, and forget those that nobody will ask for any more."""
-    db.execute("DELETE FROM replies WHERE at_us < ?", (at_us - KEPT_US,))
+    expire(db, "old replies", at_us - KEPT_US)
     names = msgspec.json.encode(list(blobs)).decode()
     db.execute(
         "INSERT OR REPLACE INTO replies (request_id, at_us, reply, blobs) VALUES (?, ?, ?, ?)",

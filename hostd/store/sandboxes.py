@@ -14,6 +14,7 @@ from hostd.ids import HostId, ImageId
 from hostd.model.sandboxes import SandboxEnd
 from hostd.store.access.owners import OWNER, set_owner, share_names
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import expire
 from hostd.store.reading import Reader
 
 KEPT_US = 7 * 86_400 * 1_000_000
@@ -98,7 +99,7 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
     if taken is not None:
         text = f"sandbox {command.name} of app {command.app} runs already ({taken[0]})"
         raise Reject(AlreadyExistsError(text))
-    db.execute("DELETE FROM sandboxes WHERE ended_at_us < ?", (command.at_us - KEPT_US,))
+    expire(db, "old sandboxes", command.at_us - KEPT_US)
     db.execute(
         "INSERT INTO sandboxes"
         " (id, app, name, tags, image_id, isolation, host_id, created_at_us, environment, reason)"

@@ -12,6 +12,7 @@ from hostd.errors import NotFoundError
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.model import FunctionSpec, Schedule
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import deferring, finish
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -69,6 +70,7 @@ def put_schedule(
     text = msgspec.json.encode(schedule).decode()
     old = db.execute("SELECT schedule FROM schedules WHERE function_id = ?", (schedule_id,))
     if (found := old.fetchone()) is None:
+        finish(db, schedule_id)
         pauses = db.execute("DELETE FROM dropped_pauses WHERE function_id = ?", (schedule_id,))
         db.execute(
             "INSERT INTO schedules VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?6, ?7, NULL, ?6, 0, NULL)",
@@ -135,11 +137,12 @@ def hand_over_schedule(db: sqlite3.Connection, old_id: str, new_id: str) -> None
 
 def drop_schedules(db: sqlite3.Connection, app_id: str) -> None:
     """The app has stopped."""
-    db.execute(
-        "DELETE FROM schedule_runs"
-        " WHERE schedule_id IN (SELECT id FROM functions WHERE app_id = ?)",
+    scheduled = db.execute(
+        "SELECT id FROM functions WHERE app_id = ?"
+        " AND EXISTS (SELECT 1 FROM schedule_runs WHERE schedule_id = id) ORDER BY id",
         (app_id,),
     )
+    db.executemany(deferring("schedule", "?"), scheduled.fetchall())
     db.execute("DELETE FROM schedules WHERE app_id = ?", (app_id,))
     db.execute("DELETE FROM dropped_pauses WHERE app_id = ?", (app_id,))
 

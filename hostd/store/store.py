@@ -263,6 +263,8 @@ class Store:
         self._failure: Error | None = None
         self._ordered_switch: asyncio.Future[BeginSwitch] = self._loop.create_future()
         disk.switch_begun = partial(self._call_soon, self._note_switch)
+        self._deletions_changed = asyncio.Event()
+        disk.deletions_changed = partial(self._call_soon, self._deletions_changed.set)
         self._inherited_switch = disk.switch
         """The switch that the state was opened with, for which this daemon has restarted."""
         self._abstains = False
@@ -358,11 +360,17 @@ class Store:
     @property
     def grants(self) -> Grants:
         """With whom things are shared, as of the last command applied here; without I/O."""
-        return self._disk.grants
+        return self._disk.grants.current
 
     def newest_version(self, volume_id: str) -> int:
         """Return a volume's newest version as of the last command applied here, without I/O."""
         return self._disk.newest_versions.of(volume_id)
+
+    async def wait_deferred_deletions(self) -> None:
+        """Wait until the state has deletions that ``ContinueDeletions`` carries on."""
+        while not self._disk.has_deferred_deletions:
+            await self._deletions_changed.wait()
+            self._deletions_changed.clear()
 
     async def mounter(self, owner: str) -> Mounter:
         """Return what a host must know of the owner of work that mounts its directories."""
@@ -718,7 +726,7 @@ class Store:
         except OSError as error:
             raise StorageFullError(f"no space for a copy of the state: {error}") from error
         finally:
-            path.unlink(missing_ok=True)
+            await asyncio.to_thread(path.unlink, missing_ok=True)  # Gigabytes take a while.
 
     # --- Listener: called in the replica's thread -------------------------------------------------
 

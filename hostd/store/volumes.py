@@ -277,9 +277,10 @@ def keep_last_drafts(db: sqlite3.Connection, container_ids: Iterable[str]) -> No
     If nothing has changed since a draft, the last commit makes no version of its own.
     """
     db.executemany(
-        "UPDATE volume_versions SET is_draft = 0 WHERE is_draft AND (volume_id, version) IN ("
-        " SELECT volume_id, max(version) FROM volume_writers CROSS JOIN volume_versions"
-        " USING (volume_id) WHERE container_id = ?1 AND writer = ?1 GROUP BY volume_id)",
+        "UPDATE volume_versions SET is_draft = 0 WHERE is_draft AND rowid IN ("
+        " SELECT (SELECT rowid FROM volume_versions v WHERE v.volume_id = w.volume_id"
+        " AND writer = ?1 ORDER BY version DESC LIMIT 1)"
+        " FROM volume_writers w WHERE container_id = ?1)",
         [(each,) for each in container_ids],
     )
 

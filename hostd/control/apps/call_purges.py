@@ -9,7 +9,8 @@ from hostd.model.job_purges import CallPurge, PurgedCalls
 from hostd.store import Store
 from hostd.store.work.call_purges import PurgeCalls
 
-AT_ONCE: Final = 1_000
+LISTED_MAX: Final = 1_000
+AT_ONCE: Final = 200
 
 
 async def purge_results(store: Store, now_us: int, owner: str, wanted: CallPurge) -> PurgedCalls:
@@ -32,7 +33,7 @@ async def purge_results(store: Store, now_us: int, owner: str, wanted: CallPurge
         ids = tuple(each.id for each in found[start : start + AT_ONCE])
         await store.propose(PurgeCalls(at_us=now_us, ids=ids))
     return PurgedCalls(
-        items=sorted(found, key=lambda each: -each.size_bytes)[:AT_ONCE],
+        items=sorted(found, key=lambda each: -each.size_bytes)[:LISTED_MAX],
         total=len(found),
         size_bytes=sum(each.size_bytes for each in found),
     )

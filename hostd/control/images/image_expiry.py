@@ -25,7 +25,6 @@ from hostd.log import get_logger
 from hostd.model.disk import PruneReply, PruneRequest
 from hostd.peer import Cluster
 from hostd.store import DeleteImage, DropLayers, RecordLayer, Store
-from hostd.store.work.job_expiry import ExpireJobSources
 
 log = get_logger(__name__)
 
@@ -78,11 +77,10 @@ class ImageExpiry:
         return retention_time_us(self.clock.wall_us()) - (days + 1) * DAY_US if days else 0
 
     async def _release_sources_of_jobs(self, days: int) -> None:
-        if await self.store.job_expiry.is_due(before_us := self._before_us(days)):
-            why = f"no job had read it for {days} days, and none that did was kept"
-            await self.store.propose(
-                ExpireJobSources(at_us=self.clock.wall_us(), before_us=before_us, why=why)
-            )
+        why = f"no job had read it for {days} days, and none that did was kept"
+        expiry, now_us = self.store.job_expiry, self.clock.wall_us()
+        for command in await expiry.commands(self._before_us(days), why=why, now_us=now_us):
+            await self.store.propose(command)
 
     async def count_expired(self, days: int) -> int:
         """Return how many images and build steps a retention of so many days would delete."""

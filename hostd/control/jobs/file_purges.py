@@ -6,6 +6,8 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from hostd.clock import Clock, scaled
 from hostd.control.jobs.job_files import leased_in
 from hostd.control.jobs.job_views import Found
@@ -53,9 +55,11 @@ class FilePurges:
         await self._finish_results(found)
         await self._refuse_awaited(found)
         now_us = self.clock.wall_us()
-        await self.store.propose(
-            PurgeTaskFiles(at_us=now_us, job_id=row.id, position=position, user=who or "an admin")
+        command = PurgeTaskFiles(
+            at_us=now_us, job_id=row.id, position=position, user=who or "an admin"
         )
+        while isinstance(first := await self.store.propose(command), int):
+            command = replace(command, first=first)
         await Leases(self.store, self.clock).revoke(
             row.id, lambda content: position is None or position in leased_in(content)
         )

@@ -12,6 +12,7 @@ from typing import Final
 from hostd.migrations.sql import run_script
 from hostd.migrations.state import (
     collisions,
+    deferred_deletions,
     grants,
     job_calls,
     lasting_data,
@@ -121,3 +122,4 @@ def migrate(db: sqlite3.Connection) -> None:
     schedule_runs.migrate(db)
     volume_locks.migrate(db)
     lasting_data.migrate(db)
+    deferred_deletions.migrate(db)

@@ -2,7 +2,7 @@
 
 A private thing has no row. Access is checked on paths that cannot wait for a query, such as the
 stream of calls, so every host keeps the whole table in memory as ``Grants``. Triggers count the
-changes, and the store reads the table again after a commit that has changed the count.
+changes, and after a commit that has changed the count, the store reads the changed subjects again.
 """
 
 from __future__ import annotations
@@ -10,15 +10,20 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
+
+import msgspec
 
 from hostd.model.sharing import GROUP_MARK, LAB, Access, Grant, highest
 from hostd.store.change import Change, Domain
+from hostd.store.engine.deferred_deletions import deferring, finish, is_deferred
 
 NOT_BEGUN_US: Final = -1
 """The value of ``private_since_us`` between a migration and the first leader after it."""
 
-TABLES = """
+TABLES = f"""
 CREATE TABLE grants (
     subject        TEXT NOT NULL,      -- the id of the thing; for an image see image_subject
     grantee        TEXT NOT NULL,      -- users.id, which no later namesake has; @GROUP; or *
@@ -26,6 +31,7 @@ CREATE TABLE grants (
     has_variables  INTEGER NOT NULL,   -- 1: replays of the job get the values of its --env
     PRIMARY KEY (subject, grantee)
 ) STRICT, WITHOUT ROWID;
+CREATE INDEX grants_by_grantee ON grants (grantee);
 CREATE TABLE privacy (
     one               INTEGER PRIMARY KEY CHECK (one = 1),
     changes           INTEGER NOT NULL,   -- grows whenever what Grants holds has changed
@@ -48,12 +54,15 @@ END;
 CREATE TRIGGER name_is_reset AFTER INSERT ON user_names BEGIN
     UPDATE privacy SET changes = changes + 1;
 END;
-CREATE TRIGGER grants_go_with_group AFTER DELETE ON shares BEGIN
-    DELETE FROM grants WHERE old.kind = 'group' AND grantee = '@' || old.name;
+CREATE TRIGGER group_is_deleted AFTER DELETE ON shares BEGIN
     UPDATE privacy SET changes = changes + 1;
 END;
+CREATE TRIGGER grants_go_with_group AFTER DELETE ON shares WHEN old.kind = 'group' BEGIN
+    {deferring("grantee", "'@' || old.name")};
+END;
 CREATE TRIGGER grants_go_with_user AFTER DELETE ON users BEGIN
-    DELETE FROM grants WHERE grantee = old.id;
+    {deferring("grantee", "old.id")};
+    UPDATE privacy SET changes = changes + 1;
 END;
 CREATE TRIGGER grants_go_with_object AFTER DELETE ON objects
 WHEN old.id NOT IN (SELECT id FROM deleted_volumes) BEGIN
@@ -75,7 +84,7 @@ WHEN old.state = 'deployed' AND new.state = 'stopped' BEGIN
 END;
 CREATE TRIGGER stopped_apps_go_with_user AFTER DELETE ON users BEGIN
     DELETE FROM stopped_shared_apps
-    WHERE app_id IN (SELECT subject FROM owners WHERE owner = old.name);
+    WHERE (SELECT owner FROM owners WHERE subject = app_id) = old.name;
 END;
 CREATE TRIGGER grants_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM grants WHERE subject = old.id;
@@ -89,7 +98,7 @@ END;
 CREATE TRIGGER grants_go_with_snapshot AFTER DELETE ON memory_snapshots BEGIN
     DELETE FROM grants WHERE subject = old.id;
 END;
-"""
+"""  # noqa: S608 - constants
 
 
 def image_subject(image_id: str, owner: str) -> str:
@@ -119,6 +128,7 @@ def grant(
     db: sqlite3.Connection, subject: str, grantee: str, access: Access, *, variables: bool = False
 ) -> None:
     """Write one grant, for commands that make a thing and share it at once."""
+    finish(db, grantee)  # A group may have the name of one that was deleted.
     row = (subject, grantee, access, variables)
     db.execute("INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?)", row)
 
@@ -126,8 +136,9 @@ def grant(
 def copy_grants(db: sqlite3.Connection, source: str, target: str) -> None:
     """Share a thing with those with whom another one is shared."""
     db.execute(
-        "INSERT OR IGNORE INTO grants"
-        " SELECT ?, grantee, access, has_variables FROM grants WHERE subject = ?",
+        "INSERT OR IGNORE INTO grants"  # noqa: S608
+        " SELECT ?, grantee, access, has_variables FROM grants WHERE subject = ?"
+        f" AND NOT {is_deferred('grantee', 'grantee')}",
         (target, source),
     )
 
@@ -166,6 +177,9 @@ class Grants:
     changes: int = -1
     private_since_us: int = 0
     by_subject: Mapping[str, Mapping[str, Grant]] = field(default_factory=dict)
+    """The inner key is the grantee as it is stored."""
+    deleted: frozenset[str] = frozenset()
+    """The stored grantees that are deleted, but still have rows."""
     groups: Mapping[str, str] = field(default_factory=dict)
     """The group of each user who has one."""
     names_since_us: Mapping[str, int] = field(default_factory=dict)
@@ -173,7 +187,8 @@ class Grants:
 
     def of(self, subject: str) -> Mapping[str, Grant]:
         """Return the grants of a subject, by grantee."""
-        return self.by_subject.get(subject, {})
+        stored = self.by_subject.get(subject, {}).items()
+        return {each.grantee: each for key, each in stored if key not in self.deleted}
 
     def for_user(self, subject: str, name: str, *, with_lab: bool = True) -> list[Grant]:
         """Return the grants of a subject that apply to a user."""
@@ -195,21 +210,62 @@ class Grants:
         return [name for name, group in self.groups.items() if GROUP_MARK + group == grantee]
 
 
-def current_grants(db: sqlite3.Connection, known: Grants) -> Grants:
-    """Return the grants of an open state database, which are the known ones if nothing changed."""
-    changes, since_us = db.execute("SELECT changes, private_since_us FROM privacy").fetchone()
-    if changes == known.changes:
-        return known
-    by_subject: dict[str, dict[str, Grant]] = {}
+class GrantsCache:
+    """Keeps ``Grants`` current for the store's writing thread. Any thread may read ``current``."""
+
+    def __init__(self) -> None:
+        self.current = Grants()
+        self._changed: set[str] = set()
+
+    def load(self, db: sqlite3.Connection) -> None:
+        """Read all grants of a state, and notice which subjects this connection changes."""
+        db.create_function("note_changed_subject", 1, self._changed.add)
+        for event, rows in (("INSERT", "new"), ("DELETE", "old"), ("UPDATE", "old new")):
+            notes = ", ".join(f"note_changed_subject({row}.subject)" for row in rows.split())
+            db.execute(
+                f"CREATE TEMP TRIGGER IF NOT EXISTS note_grant_{event} AFTER {event} ON main.grants"
+                f" BEGIN SELECT {notes}; END"
+            )
+        self._changed.clear()
+        self.current = _with_parties(db, _read(db, "1"))
+
+    def update(self, db: sqlite3.Connection) -> None:
+        """Read those subjects again that a transaction has changed, or has tried to change."""
+        if db.execute("SELECT changes FROM privacy").fetchone()[0] == self.current.changes:
+            return
+        by_subject = self.current.by_subject
+        if self._changed:
+            by_subject = dict(by_subject)  # Other threads go on reading the earlier one.
+            for subject in self._changed:
+                by_subject.pop(subject, None)
+            subjects = msgspec.json.encode(self._changed).decode()
+            by_subject |= _read(db, "subject IN (SELECT value FROM json_each(?))", subjects)
+            self._changed.clear()
+        self.current = _with_parties(db, by_subject)
+
+
+def _read(db: sqlite3.Connection, where: str, *values: str) -> dict[str, Mapping[str, Grant]]:
     rows = db.execute(
-        "SELECT subject, coalesce(name, grantee), access, has_variables"
-        " FROM grants LEFT JOIN users ON users.id = grantee ORDER BY 2"
+        "SELECT subject, grantee, coalesce(name, grantee), access, has_variables"  # noqa: S608
+        f" FROM grants LEFT JOIN users ON users.id = grantee WHERE {where} ORDER BY 1, 3",
+        values,
     )
-    for subject, grantee, access, has_variables in rows:
-        found = Grant(grantee=grantee, access=access, has_variables=bool(has_variables))
-        by_subject.setdefault(subject, {})[grantee] = found
+    return {
+        subject: {
+            key: Grant(grantee=name, access=access, has_variables=bool(has_variables))
+            for _, key, name, access, has_variables in own
+        }
+        for subject, own in groupby(rows, itemgetter(0))
+    }
+
+
+def _with_parties(db: sqlite3.Connection, by_subject: Mapping[str, Mapping[str, Grant]]) -> Grants:
+    """Complete the grants with what the state knows about users and groups."""
+    changes, since_us = db.execute("SELECT changes, private_since_us FROM privacy").fetchone()
+    deleted = db.execute("SELECT subject FROM deferred_deletions WHERE kind = 'grantee'")
     groups = db.execute(
         "SELECT name, group_name FROM shares WHERE kind = 'user' AND group_name != ''"
     )
     names = db.execute("SELECT name, since_us FROM user_names")
-    return Grants(changes, since_us, by_subject, dict(groups), dict(names))
+    gone = frozenset(row[0] for row in deleted)
+    return Grants(changes, since_us, by_subject, gone, dict(groups), dict(names))

@@ -30,6 +30,12 @@ CREATE TABLE earlier_uploaders (
 ) STRICT, WITHOUT ROWID;
 CREATE TRIGGER uploaders_go_with_upload AFTER DELETE ON uploads BEGIN
     DELETE FROM earlier_uploaders WHERE digits = substr(old.sha256, 8, 32);
+    DELETE FROM upload_requests WHERE at_us = old.at_us
+    AND NOT EXISTS (SELECT 1 FROM uploads WHERE at_us = old.at_us);
+END;
+CREATE TRIGGER request_goes_with_last_upload AFTER UPDATE OF at_us ON uploads BEGIN
+    DELETE FROM upload_requests WHERE at_us = old.at_us
+    AND NOT EXISTS (SELECT 1 FROM uploads WHERE at_us = old.at_us);
 END;
 """
 _IS_OWN = """(
@@ -128,8 +134,10 @@ class Uploaders:
     async def holders_of(self, blobs: Collection[str]) -> list[tuple[str, str]]:
         """Return the blobs that are values, each with the id of its dict or queue, or none."""
         rows = await self._reader.rows(
-            f"SELECT blob, dict_id FROM dict_entries WHERE blob IN {_NAMES}"  # noqa: S608
-            f" UNION SELECT blob, queue_id FROM queue_items WHERE blob IN {_NAMES}"
+            "SELECT blob, id FROM dict_entries CROSS JOIN objects ON content_id = dict_id"  # noqa: S608
+            f" WHERE blob IN {_NAMES}"
+            " UNION SELECT blob, id FROM queue_items CROSS JOIN objects ON content_id = queue_id"
+            f" WHERE blob IN {_NAMES}"
             f" UNION SELECT b.value, '' FROM replies, json_each(blobs) b WHERE b.value IN {_NAMES}",
             (_json(blobs),),
         )

@@ -20,8 +20,8 @@ _NEWEST = "(SELECT max(version) FROM volume_versions WHERE volume_id = o.id)"
 _VERSIONS = f"{_VOLUME.format('volume_versions')} WHERE w.owner IS NOT '{served_weights.OWNER}'"
 _WORKSPACE = "name, owner, json_extract(saved, '$.{}'), 0 FROM workspaces WHERE deleted_at_us {}"
 _VALUES = f"""{_NAME}, coalesce((SELECT name FROM users WHERE id = o.owner), w.owner, ''),
-    blob, u.size_bytes FROM {{}} JOIN objects o ON o.id = {{}} JOIN uploads u ON u.digest = blob
-    LEFT JOIN owners w ON subject = o.id"""  # noqa: S608
+    blob, u.size_bytes FROM {{}} JOIN objects o ON o.content_id = {{}}
+    JOIN uploads u ON u.digest = blob LEFT JOIN owners w ON subject = o.id"""  # noqa: S608
 _OF_JOB = "JOIN jobs ON jobs.id = job_id"
 _OF_ATTEMPTS = (
     f"owner, t.value, 0 FROM {ATTEMPTS}, json_each(json_array(f.files, saved, image_id)) t"

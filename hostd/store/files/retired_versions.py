@@ -9,10 +9,14 @@ host that lacks space releases it.
 from __future__ import annotations
 
 import sqlite3
+from itertools import batched
 from typing import NamedTuple
+
+import msgspec
 
 from hostd.ids import ImageId
 from hostd.store.change import Change, Domain
+from hostd.store.engine.deferred_deletions import STEP_WEIGHT, deferring
 from hostd.store.reading import Reader
 
 UNREAD_KEPT_US = 3_600 * 1_000_000
@@ -24,8 +28,11 @@ _IS_READ = """EXISTS (SELECT 1 FROM job_volumes j WHERE j.volume_id = retired_ve
 RETAINED = f"(SELECT * FROM retired_versions WHERE why_released = '' AND {_IS_READ})"  # noqa: S608
 """SQL for the rows whose content is kept."""
 _UNREAD = f"FROM retired_versions WHERE retired_at_us < ? AND NOT {_IS_READ}"
+ROWS_OF_VERSIONS = """SELECT r.rowid FROM json_each({}) CROSS JOIN retired_versions r
+    ON (r.volume_id, r.version) = (json_extract(value, '$[0]'), json_extract(value, '$[1]'))"""
+"""SQL for the rows that a parameter names, as JSON pairs of a volume's id and a number."""
 
-TABLES = """
+TABLES = f"""
 CREATE TABLE retired_versions (       -- the first eight columns are those of volume_versions
     volume_id      TEXT NOT NULL,
     version        INTEGER NOT NULL,
@@ -42,14 +49,14 @@ CREATE TABLE retired_versions (       -- the first eight columns are those of vo
 CREATE INDEX retired_versions_by_image ON retired_versions (volume_id, image_id);
 CREATE INDEX job_volumes_by_image ON job_volumes (volume_id, image_id);
 CREATE TRIGGER retired_go_with_volume AFTER DELETE ON objects
-WHEN old.id NOT IN (SELECT id FROM deleted_volumes) BEGIN
-    DELETE FROM retired_versions WHERE volume_id = old.id;
+WHEN old.kind = 'volume' AND old.id NOT IN (SELECT id FROM deleted_volumes) BEGIN
+    {deferring("volume", "old.id")};
 END;
 CREATE TRIGGER retired_go_with_deleted_volume AFTER DELETE ON deleted_volumes
 WHEN old.id NOT IN (SELECT id FROM objects) BEGIN
-    DELETE FROM retired_versions WHERE volume_id = old.id;
+    {deferring("volume", "old.id")};
 END;
-"""
+"""  # noqa: S608 - constants
 
 
 class ReleaseVersions(Change, frozen=True, kw_only=True):
@@ -60,7 +67,9 @@ class ReleaseVersions(Change, frozen=True, kw_only=True):
 
 
 class DropUnreadVersions(Change, frozen=True, kw_only=True):
-    """Delete the rows that are older than an hour and that no recorded job names."""
+    """Delete those of these rows that are older than an hour and that no recorded job names."""
+
+    versions: tuple[tuple[str, int], ...] = ()
 
 
 def retire(db: sqlite3.Connection, volume_id: str, first: int, last: int, *, at_us: int) -> int:
@@ -89,9 +98,10 @@ def drop_surplus_drafts(db: sqlite3.Connection, volume_id: str, newest: int) -> 
         "SELECT min(started_at_us) FROM job_attempts"
         " WHERE NOT is_settled AND began_at_us = 0 AND ended_at_us = 0 AND job_id != container_id"
     ).fetchone()
+    last = newest - UNREAD_DRAFTS_MAX
     db.execute(
-        f"DELETE {_UNREAD} AND volume_id = ? AND version <= ? AND is_draft",
-        (oldest_start_us or 1 << 62, volume_id, newest - UNREAD_DRAFTS_MAX),
+        f"DELETE {_UNREAD} AND volume_id = ? AND version BETWEEN ? AND ? AND is_draft",
+        (oldest_start_us or 1 << 62, volume_id, last - 3 * UNREAD_DRAFTS_MAX, last),
     )
 
 
@@ -113,7 +123,10 @@ def _release(db: sqlite3.Connection, _index: int, command: ReleaseVersions) -> N
 
 
 def _drop_unread(db: sqlite3.Connection, _index: int, command: DropUnreadVersions) -> None:
-    db.execute(f"DELETE {_UNREAD}", (command.at_us - UNREAD_KEPT_US,))
+    db.execute(
+        f"DELETE {_UNREAD} AND rowid IN ({ROWS_OF_VERSIONS.format('?')})",
+        (command.at_us - UNREAD_KEPT_US, msgspec.json.encode(command.versions).decode()),
+    )
 
 
 DOMAIN = Domain(
@@ -147,7 +160,9 @@ class RetiredVersions:
         rows = await self._reader.rows(f"{sql} GROUP BY 1", (volume_id,))
         return {row[0]: row[1] for row in rows}
 
-    async def has_unread(self, now_us: int) -> bool:
-        """Return whether ``DropUnreadVersions`` would delete something."""
-        sql = f"SELECT 1 {_UNREAD} LIMIT 1"
-        return bool(await self._reader.rows(sql, (now_us - UNREAD_KEPT_US,)))
+    async def drops_of_unread(self, now_us: int) -> list[DropUnreadVersions]:
+        """Return the commands that delete the rows which no job has read."""
+        sql = f"SELECT volume_id, version {_UNREAD}"
+        rows = await self._reader.rows(sql, (now_us - UNREAD_KEPT_US,))
+        parts = batched(rows, STEP_WEIGHT, strict=False)
+        return [DropUnreadVersions(at_us=now_us, versions=each) for each in parts]

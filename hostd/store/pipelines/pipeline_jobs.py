@@ -15,6 +15,7 @@ from hostd.model import Schedule
 from hostd.store import schedules
 from hostd.store.access.grants import copy_grants
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import deferring
 from hostd.store.objects import CreateObject, create_object
 from hostd.store.pipelines.schedule_runs import RecordFire, is_wanted, record_fire
 from hostd.store.work import jobs
@@ -23,16 +24,19 @@ from hostd.store.work.job_replays import NEVER_US
 
 INPUT_PREFIX = "input of "
 """Begins the name of an input's volume. No name that a user can choose has a space."""
-TABLES = """
+TABLES = f"""
 CREATE TRIGGER schedule_ends_with_job AFTER UPDATE OF ended_at_us ON jobs
 WHEN new.ended_at_us > 0 BEGIN
     DELETE FROM schedules WHERE function_id = new.id;
-    DELETE FROM schedule_runs WHERE schedule_id = new.id;
+END;
+CREATE TRIGGER runs_end_with_job AFTER UPDATE OF ended_at_us ON jobs
+WHEN new.ended_at_us > 0 AND EXISTS (SELECT 1 FROM schedule_runs WHERE schedule_id = new.id) BEGIN
+    {deferring("schedule", "new.id")};
 END;
 CREATE TRIGGER replaced_templates_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM replaced_templates WHERE schedule_id = old.id;
 END;
-"""
+"""  # noqa: S608 - constants
 
 
 class AddPipelineJob(jobs.AddJob, frozen=True, kw_only=True):

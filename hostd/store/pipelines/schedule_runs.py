@@ -23,6 +23,7 @@ from hostd.ids import CallId, FunctionId
 from hostd.model import Schedule
 from hostd.model.schedules import Cause, RunState
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import is_deferred
 from hostd.store.reading import Reader
 
 _STATE_OF_CALL: Final = """CASE WHEN new.ended_at_us = 0 THEN 'running'
@@ -350,7 +351,7 @@ _IN_RANGE: Final = f"""
 SELECT {_COLUMNS} FROM schedule_runs r
 WHERE schedule_id = ?1 AND due_at_us BETWEEN ?2 AND ?3 AND NOT EXISTS (
     SELECT 1 FROM schedule_queue q WHERE q.schedule_id = ?1 AND q.due_at_us = r.due_at_us
-)
+) AND NOT {is_deferred("schedule", "?1")}
 UNION ALL
 SELECT q.due_at_us, 'waiting', NULL, q.cause, q.at_us, coalesce(r.attempts, 0), '',
     coalesce(r.is_extra, 0), coalesce(r.setback, '')
@@ -431,8 +432,9 @@ class ScheduleRuns:
         The runs of backfills are left out, and a run in the queue has no call or job.
         """
         rows = await self._reader.rows(
-            "SELECT schedule_id, run_id FROM schedule_runs INDEXED BY schedule_runs_open"
-            " WHERE state = 'running' AND cause != 'backfill' AND at_us < ?1 UNION ALL"
+            "SELECT schedule_id, run_id FROM schedule_runs INDEXED BY schedule_runs_open"  # noqa: S608
+            " WHERE state = 'running' AND cause != 'backfill' AND at_us < ?1"
+            f" AND NOT {is_deferred('schedule', 'schedule_id')} UNION ALL"
             " SELECT schedule_id, NULL FROM schedule_queue WHERE cause = 'schedule' AND at_us < ?1",
             (at_us,),
         )

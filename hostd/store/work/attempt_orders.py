@@ -16,6 +16,7 @@ from hostd.model.jobs import StopCause
 from hostd.store import sandboxes
 from hostd.store.change import Change, Domain
 from hostd.store.cloud.guests import Grant
+from hostd.store.engine.deferred_deletions import expire
 from hostd.store.files.volume_writers import list_attempts
 from hostd.store.reading import Reader
 
@@ -74,10 +75,7 @@ def _place(db: sqlite3.Connection, index: int, command: PlaceAttempt) -> None:
     needs, held = command.order.needs, command.order.needs.held
     if command.sandbox is not None:
         sandboxes.DOMAIN.commands[sandboxes.RecordSandbox](db, index, command.sandbox)
-    db.execute(
-        "DELETE FROM job_attempts WHERE job_id = container_id AND ended_at_us BETWEEN 1 AND ?",
-        (command.at_us - sandboxes.KEPT_US,),
-    )
+    expire(db, "old single attempts", command.at_us - sandboxes.KEPT_US)
     db.execute(
         "INSERT OR IGNORE INTO job_attempts"
         " (container_id, job_id, position, number, host_id, gpus, started_at_us, rank)"

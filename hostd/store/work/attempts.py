@@ -137,15 +137,6 @@ def _end(db: sqlite3.Connection, _index: int, command: EndAttempts) -> None:
     )
 
 
-def expire_attempts(db: sqlite3.Connection, before_us: int) -> None:
-    """Delete attempts that ended before this time, unless their durable call is open."""
-    db.execute(
-        "DELETE FROM attempts WHERE ended_at_us > 0 AND ended_at_us < ? AND NOT EXISTS"
-        " (SELECT 1 FROM calls WHERE id = work_id AND calls.ended_at_us = 0)",
-        (before_us,),
-    )
-
-
 DOMAIN = Domain(tables=TABLES, commands={RecordAttempts: _record, EndAttempts: _end})
 
 

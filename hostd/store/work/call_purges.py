@@ -11,11 +11,11 @@ from hostd.model.job_purges import PurgeableCall
 from hostd.store.access.owners import OWNER
 from hostd.store.artifacts import OWNERS_OF
 from hostd.store.change import Change, Domain
+from hostd.store.engine.deferred_deletions import deferring
 from hostd.store.reading import Reader
-from hostd.store.work.call_retries import expire_arguments
 
 _CHOSEN: Final = """(SELECT value FROM json_each(?)
-    WHERE value NOT IN (SELECT id FROM calls WHERE ended_at_us = 0))"""
+    WHERE NOT EXISTS (SELECT 1 FROM calls WHERE calls.id = value AND +ended_at_us = 0))"""
 _OF_OWNER: Final = f"""
 WITH own AS (
     SELECT id, function, ended_at_us AS at_us FROM calls
@@ -43,12 +43,11 @@ class PurgeCalls(Change, frozen=True, kw_only=True):
 def _purge(db: sqlite3.Connection, _index: int, command: PurgeCalls) -> None:
     ids = (msgspec.json.encode(command.ids).decode(),)
     chosen = db.execute(f"SELECT value FROM {_CHOSEN}", ids).fetchall()  # noqa: S608
-    db.executemany("DELETE FROM call_inputs WHERE call_id = ?", chosen)
     db.executemany("UPDATE calls SET is_expired = 1 WHERE id = ?", chosen)
+    db.executemany(deferring("artifacts", "?"), chosen)
     db.executemany(
-        "DELETE FROM artifacts WHERE call_id IN (?1, ?2 || ?1)", [(*e, OWNERS_OF) for e in chosen]
+        "DELETE FROM artifacts WHERE call_id = ?2 || ?1", [(*e, OWNERS_OF) for e in chosen]
     )
-    expire_arguments(db)
 
 
 DOMAIN = Domain(tables="", commands={PurgeCalls: _purge})

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import sqlite3
 
-from hostd.errors import ConflictError
+import msgspec
+
+from hostd.errors import CancelledError, ConflictError, to_problem
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import STEP_WEIGHT
 
 TABLES = """
 CREATE TABLE failed_inputs (
@@ -25,7 +28,11 @@ CREATE TABLE failed_inputs (
 
 
 class RetryCall(Change, frozen=True, kw_only=True):
-    """Open a call again that has ended. Rejected when the arguments of a failed input are gone."""
+    """Open a call again that has ended. Rejected when the arguments of a failed input are gone.
+
+    One command restores a bounded number of inputs. Its proposer learns whether it must send it
+    again. Until the last one, the call stays ended, as a cancelled call with unanswered inputs.
+    """
 
     call: CallId
     ended_at_us: int
@@ -33,6 +40,8 @@ class RetryCall(Change, frozen=True, kw_only=True):
     app_id: AppId
     function_id: FunctionId
     """Where it runs now. A detached app that has ended comes back under new ids."""
+    is_continued: bool = False
+    """An earlier command has checked the arguments."""
 
 
 def keep_arguments(db: sqlite3.Connection, call_id: CallId, position: int) -> None:
@@ -46,35 +55,30 @@ def keep_arguments(db: sqlite3.Connection, call_id: CallId, position: int) -> No
     )
 
 
-def expire_arguments(db: sqlite3.Connection) -> None:
-    """Delete the arguments of the calls whose results have been deleted."""
-    db.execute(
-        "DELETE FROM failed_inputs"
-        " WHERE NOT EXISTS (SELECT 1 FROM calls WHERE id = call_id AND NOT is_expired)"
-    )
-
-
-def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
+def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> bool:
     found = db.execute(
-        "SELECT failed, (SELECT count(*) FROM failed_inputs WHERE call_id = calls.id) FROM calls"
+        "SELECT failed FROM calls"
         " WHERE id = ? AND ended_at_us = ? AND NOT is_expired AND answered - failed < inputs",
         (command.call, command.ended_at_us),
     ).fetchone()
     if found is None:
-        return
-    if found[0] != found[1]:
+        return False
+    kept = "SELECT count(*) FROM failed_inputs WHERE call_id = ?"
+    if not command.is_continued and found != db.execute(kept, (command.call,)).fetchone():
         raise Reject(
             ConflictError(
                 f"the arguments of some failed inputs of {command.call} were not kept",
                 hint=f"spawn them again; hostctl calls inputs {command.call} lists them",
             )
         )
-    db.execute(
-        "INSERT OR REPLACE INTO call_inputs (call_id, position, payload, blob)"
-        " SELECT call_id, position, payload, blob FROM failed_inputs WHERE call_id = ?",
-        (command.call,),
-    )
-    db.execute("DELETE FROM failed_inputs WHERE call_id = ?", (command.call,))
+    if (restored := _restore_arguments(db, command.call)) < found[0]:
+        problem = to_problem(CancelledError(f"the retry of call {command.call} has not begun"))
+        db.execute(
+            "UPDATE calls SET answered = answered - ?1, failed = failed - ?1,"
+            " problem = coalesce(problem, ?2) WHERE id = ?3",
+            (restored, msgspec.json.encode(problem).decode(), command.call),
+        )
+        return restored > 0
     db.execute(
         "UPDATE calls SET answered = answered - failed, failed = 0, is_last = 1, ended_at_us = 0,"
         " problem = NULL, version = 0, app_id = ?, function_id = ? WHERE id = ?",
@@ -85,6 +89,21 @@ def _retry(db: sqlite3.Connection, _index: int, command: RetryCall) -> None:
         "UPDATE callbacks SET attempts = 0, due_at_us = 0, failure = '' WHERE call_id = ?",
         (command.call,),
     )
+    return False
+
+
+def _restore_arguments(db: sqlite3.Connection, call_id: CallId) -> int:
+    """Put the arguments of the first failed inputs back, and return their number."""
+    first = (
+        "FROM failed_inputs WHERE rowid IN"
+        " (SELECT rowid FROM failed_inputs WHERE call_id = ? ORDER BY position LIMIT ?)"
+    )
+    db.execute(
+        "INSERT OR REPLACE INTO call_inputs (call_id, position, payload, blob)"
+        f" SELECT call_id, position, payload, blob {first} ORDER BY position",
+        (call_id, STEP_WEIGHT),
+    )
+    return db.execute(f"DELETE {first}", (call_id, STEP_WEIGHT)).rowcount
 
 
 DOMAIN = Domain(tables=TABLES, commands={RetryCall: _retry})

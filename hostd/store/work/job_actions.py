@@ -30,9 +30,6 @@ CREATE TABLE job_actions (                  -- in the order of rowid
     attempt   INTEGER NOT NULL,             -- number of the attempt that left its GPU; else 0
     UNIQUE (job_id, position, code, at_us)
 ) STRICT;
-CREATE TRIGGER actions_go_with_job AFTER DELETE ON jobs BEGIN
-    DELETE FROM job_actions WHERE job_id = old.id;
-END;
 
 CREATE TABLE job_revisions (                -- what jobs were before they were changed
     job_id    TEXT NOT NULL,

@@ -17,6 +17,7 @@ from msgspec.structs import astuple
 
 from hostd.ids import ContainerId, Digest, HostId
 from hostd.store.change import Domain
+from hostd.store.engine.deferred_deletions import is_deferred
 from hostd.store.reading import Reader
 from hostd.store.work import jobs
 
@@ -119,9 +120,10 @@ class JobLogs:
         """Return the matching attempts after a serial, and those in ``also``, the oldest first."""
         named = msgspec.json.encode(list(also)).decode()
         rows = await self._reader.rows(
-            "SELECT container_id, host_id, a.rowid, began_at_us, ended_at_us, outcome = 'lost',"
+            "SELECT container_id, host_id, a.rowid, began_at_us, ended_at_us, outcome = 'lost',"  # noqa: S608
             " size_bytes, blob, content FROM job_attempts a LEFT JOIN job_logs USING (container_id)"
             " WHERE job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
+            f" AND NOT {is_deferred('job', '?1')}"
             " AND rank = coalesce(?3, rank) AND ?4 IN ('', container_id)"
             " AND (a.rowid > ?5 OR container_id IN (SELECT value FROM json_each(?6)))"
             " ORDER BY position, number",
@@ -139,10 +141,11 @@ class JobLogs:
     ) -> list[EndedLog]:
         """Return the logs of the ended attempts that match, beginning with the last to end."""
         rows = await self._reader.rows(
-            "SELECT container_id, ended_at_us, outcome = 'lost', size_bytes, blob, content"
+            "SELECT container_id, ended_at_us, outcome = 'lost', size_bytes, blob, content"  # noqa: S608
             " FROM job_attempts LEFT JOIN job_logs USING (container_id)"
             " WHERE job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
             " AND rank = coalesce(?3, rank) AND ?4 IN ('', container_id) AND ended_at_us > 0"
+            f" AND NOT {is_deferred('job', '?1')}"
             " AND (began_at_us > 0 OR size_bytes > 0) ORDER BY ended_at_us DESC",
             (job_id, position, rank, container_id),
         )

@@ -16,6 +16,7 @@ from hostd.model.allocations import AllocationKind, HeldAllocation, gpu_memory_o
 from hostd.model.gangs import Gang
 from hostd.model.jobs import TIME_S, JobOutcome, JobProgram, JobTerms, StopCause
 from hostd.model.workspaces import CONTAINER_PREFIX
+from hostd.store.engine.deferred_deletions import is_deferred
 from hostd.store.reading import Reader
 from hostd.store.work.jobs import JobStatus, TaskStatus
 
@@ -165,6 +166,7 @@ def _json(values: Collection[object]) -> str:
 
 
 _AMONG = "IN (SELECT value FROM json_each(?))"
+_IS_OF_DELETED_JOB = is_deferred("job", "job_attempts.job_id")
 _FOLLOWS_RERUN = """number > 1 AND EXISTS (
     SELECT 1 FROM job_actions act JOIN job_attempts earlier USING (job_id)
     WHERE act.job_id = job_attempts.job_id AND act.position IN (-1, job_attempts.position)
@@ -481,7 +483,7 @@ class JobRecords:
     async def _attempts(
         self, where: str, *parameters: object, columns: str = "*"
     ) -> list[JobAttemptRow]:
-        sql = f"SELECT {columns} FROM job_attempts WHERE {where}"  # noqa: S608
+        sql = f"SELECT {columns} FROM job_attempts WHERE NOT {_IS_OF_DELETED_JOB} AND {where}"  # noqa: S608
         rows = await self._reader.rows(sql, parameters)
         decode = msgspec.json.decode
         values = [(*r[:5], decode(r[5]), *r[6:8], r[8] and decode(r[8]), *r[9:]) for r in rows]

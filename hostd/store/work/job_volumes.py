@@ -50,7 +50,6 @@ CREATE TABLE kept_jobs (
 ) STRICT;
 
 CREATE TRIGGER volumes_go_with_job AFTER DELETE ON jobs BEGIN
-    DELETE FROM job_volumes WHERE job_id = old.id;
     DELETE FROM objects
     WHERE id IN (SELECT volume_id FROM replay_volumes WHERE job_id = old.id) AND expires_at_us > 0;
     DELETE FROM replay_volumes WHERE job_id = old.id;

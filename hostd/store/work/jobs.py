@@ -19,6 +19,7 @@ from hostd.model.conflicts import COLLIDED
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import deferring, finish
 from hostd.store.files.attempt_files import is_saved_with_gang, record_ends, record_files
 from hostd.store.files.attempt_results import record_results
 from hostd.store.files.fences import fence_lost_attempts
@@ -245,7 +246,7 @@ class ExpireJobs(Change, frozen=True, kw_only=True):
 
     before_us: int
     kept: tuple[str, ...] = ()
-    limit: int = 2_000
+    limit: int = 100
 
 
 def _json(value: object) -> str:
@@ -262,6 +263,7 @@ def _attempt(new: NewAttempt) -> tuple[object, ...]:
 
 
 def _add(db: sqlite3.Connection, _index: int, job: AddJob) -> None:
+    finish(db, job.id)
     fixed = job.id, job.name, job.owner, job.environment, job.at_us
     row = *fixed, *map(_json, (job.terms, job.program, job.layers)), job.dependency
     values = (None, *row, *_status(job.status))
@@ -386,9 +388,8 @@ def _expire(db: sqlite3.Connection, _index: int, command: ExpireJobs) -> int:
 
 
 def delete_jobs(db: sqlite3.Connection, ids: list[tuple[str]]) -> int:
-    """Delete ended jobs with their tasks and attempts, and return their number."""
-    for table in ("job_attempts", "job_rank_files", "job_tasks"):
-        db.executemany(f"DELETE FROM {table} WHERE job_id = ?", ids)  # noqa: S608 - constants
+    """Delete ended jobs, defer that for their tasks and attempts, and return their number."""
+    db.executemany(deferring("job", "?"), ids)
     db.executemany("DELETE FROM jobs WHERE id = ?", ids)
     return len(ids)
 

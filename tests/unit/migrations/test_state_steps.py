@@ -168,6 +168,7 @@ def test_only_a_sandbox_without_an_attempt_is_ended(old):
 def test_queued_items_lose_their_expiry_and_empty_partitions_keep_it(old):
     old.add("queue_partitions", queue_id="qu-1", partition="a", first=1, next=3, expires_at_us=7)
     old.add("queue_partitions", queue_id="qu-1", partition="b", first=3, next=3, expires_at_us=7)
+    assert old.migrated("SELECT * FROM partition_counts") == [("qu-1", 2)]
     sql = "SELECT expires_at_us FROM queue_partitions ORDER BY partition"
     assert old.migrated(sql) == [(2**62,), (7,)]
 

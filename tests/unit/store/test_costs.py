@@ -44,6 +44,7 @@ def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
     steps = []
     for size in SIZES:
         reader = Counting(db := state())
+        db.execute("INSERT INTO objects VALUES ('di-1', 'dict', '', '', '', 0, 0, 'di-1')")
         put = "INSERT INTO dict_entries VALUES (NULL, ?, ?, x'', NULL)"
         db.executemany(put, (("di-1", b"%d" % n) for n in range(size)))
         db.executemany(put, [("di-1", b"old"), ("di-1", b"new"), ("di-2", b"other")])

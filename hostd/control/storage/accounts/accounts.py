@@ -31,7 +31,7 @@ REST_FACTOR: Final = 30
 QUICK_S: Final = 2.0
 """A submission waits for a measurement only if the last one took less than this."""
 QUIET_US: Final = 86_400 * 1_000_000
-FORGOTTEN_AT_ONCE: Final = 5_000
+FORGOTTEN_AT_ONCE: Final = 1_000
 
 
 class StorageAccounts:
