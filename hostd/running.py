@@ -66,6 +66,7 @@ from hostd.runtime.read_guard import ReadGuard
 from hostd.runtime.saving.set_aside import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
+from hostd.store.recovery import extra_start_s
 from hostd.store.rollback.copies import RollbackCopies
 
 log = get_logger(__name__)
@@ -79,6 +80,8 @@ HAND_OVER_S = 5.0
 """A leader that stops waits this long for a successor: enough to ask each of four voters."""
 SYSTEMCTL_TIMEOUT_S = 15.0
 """systemd allows a stop 60 s, unless the daemon asks for more within that time."""
+START_S = 300.0
+"""The unit's ``TimeoutStartSec``. A large state gets more, for a restore or a migration."""
 AFTER_DRAIN_S = 120.0
 """A stop needs this time besides the drain, mostly to unmount on a busy disk."""
 SHUTDOWN_MARK = Path("/run/nologin")
@@ -501,6 +504,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
 
     async with AsyncExitStack() as stack:
         daemon = Assembly(config, _clock_of(config), stack, restart, orders.begin_anew)
+        _ask_for_start_time(config)
         await _start(daemon, daemon.build)
         state, host, work = daemon.state, daemon.host, daemon.work
         async with asyncio.TaskGroup() as tasks:
@@ -551,6 +555,11 @@ async def _wait_restored(daemon: Assembly, restored: asyncio.Event) -> None:
     while daemon.state.cluster.is_elected and not restored.is_set():
         with suppress(TimeoutError):
             await asyncio.wait_for(restored.wait(), SETTLE_S)
+
+
+def _ask_for_start_time(config: Config) -> None:
+    if (extra_s := extra_start_s(config.data_dir)) > START_S / 10:
+        ask_for_time(START_S + extra_s)
 
 
 async def _start(daemon: Assembly, *steps: Loop) -> None:
@@ -614,11 +623,11 @@ def notify_ready() -> None:
 
 
 def ask_for_time(seconds: float) -> bool:
-    """Ask systemd to wait so long for this stop, and return whether it was asked."""
+    """Ask systemd to wait so long for this start or stop, and return whether it was asked."""
     try:
         return _notify_systemd(b"EXTEND_TIMEOUT_USEC=%d" % (seconds * 1e6))
     except OSError as error:
-        log.warning("systemd may end hostd before all files are saved", why=str(error))
+        log.warning("systemd may end hostd before it is done", why=str(error))
         return False
 
 

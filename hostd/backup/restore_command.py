@@ -269,8 +269,9 @@ def _take(config: Config, keys: dict[str, str], options: argparse.Namespace, ask
 
 
 def _restart(config: Config, ask: Ask) -> None:
+    wait_s = RESTART_S + recovery.extra_start_s(config.data_dir)
     ask("POST", "/api/v1/backups/restore")
-    deadline_s = time.monotonic() + RESTART_S
+    deadline_s = time.monotonic() + wait_s
     while True:
         time.sleep(LOOK_EVERY_S)
         try:

@@ -33,7 +33,7 @@ from hostd.model.backups import BackupRun, BackupSummary
 from hostd.store import recovery, snapshot
 from hostd.store.files.holders import Holders
 from hostd.store.location import state_path
-from hostd.store.mentions import Mentions
+from hostd.store.mentions import Mentioned, Mentions
 from hostd.store.reading import Reader
 
 SCRATCH = "backup-scratch"
@@ -80,7 +80,7 @@ class Saver:
         try:
             return await self._save(key)
         finally:
-            shutil.rmtree(self._scratch, ignore_errors=True)
+            await asyncio.to_thread(shutil.rmtree, self._scratch, ignore_errors=True)
 
     async def _pass(self, copy: Path) -> tuple[int, Contents, set[str]]:
         """Copy the state and save what it names: the time, the content, and what is missing."""
@@ -137,10 +137,16 @@ class Saver:
         """What was saved, and the objects that lack something."""
         reader = await Reader.open(copy)
         try:
-            holders = await Holders(reader).all()
             named = await Mentions(reader).all(uploads_since_us=self._clock.wall_us())
+            contents, whole = await self._save_named(named)
+            holders = Holders(reader)
+            lacking = await holders.of(await holders.names() - whole)
         finally:
             await reader.close()
+        return contents, {holder for each in lacking.values() for holder in each}
+
+    async def _save_named(self, named: Mentioned) -> tuple[Contents, set[str]]:
+        """Return what was saved, and the blobs and images that are whole."""
         self._lost.clear()
         contents, whole = Contents(), set[str](named.blobs)
         await self._save_blobs(named.blobs)
@@ -151,7 +157,7 @@ class Saver:
         for image in sorted(named.images | named.cached_images):
             if await self._save_image(image, contents, census):
                 whole.add(image)
-        return contents, {holder for name in holders.keys() - whole for holder in holders[name]}
+        return contents, whole
 
     async def _save_image(self, image: ImageId, contents: Contents, census: Census) -> bool:
         """Save as much of it as there is; whether that is all."""

@@ -174,7 +174,7 @@ class Mentions:
     async def _values_in(
         self, table: str, only: str = "1"
     ) -> AsyncIterator[tuple[str, Sequence[Sequence[Any]]]]:
-        """Yield each column of a table with its values that may have a name. ``only`` filters."""
+        """Yield a table's columns with batches of values that may have a name. ``only`` filters."""
         columns = await self._reader.rows(
             "SELECT name FROM pragma_table_info(?) WHERE type NOT IN ('INTEGER', 'REAL')", (table,)
         )
@@ -183,10 +183,8 @@ class Mentions:
             value = f'CAST("{column}" AS BLOB)'
             # LIKE would stop at the first NUL byte, and a pickle has some in its header.
             has_name = " OR ".join(f"instr({value}, CAST('{each}' AS BLOB))" for each in _PREFIXES)
-            rows = await self._reader.rows(
-                f'SELECT DISTINCT {value} FROM "{table}" WHERE ({has_name}) AND {only}'  # noqa: S608
-            )
-            if rows:
+            sql = f'SELECT DISTINCT {value} FROM "{table}" WHERE ({has_name}) AND {only}'  # noqa: S608
+            async for rows in self._reader.batches(sql):
                 yield column, rows
 
 

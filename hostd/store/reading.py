@@ -10,10 +10,12 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote
 
 import aiosqlite
+
+BATCH_ROWS: Final = 500
 
 
 class Reader:
@@ -43,6 +45,12 @@ class Reader:
     async def close(self) -> None:
         """End the connection and its thread."""
         await self._db.close()
+
+    async def batches(self, sql: str, parameters: Iterable[Any] = ()) -> AsyncIterator[list[Any]]:
+        """Yield the rows of a query in batches, for an answer that need not fit in memory."""
+        async with self.snapshot() as own, own._db.execute(sql, tuple(parameters)) as cursor:
+            while rows := await cursor.fetchmany(BATCH_ROWS):
+                yield list(rows)
 
     async def rows(self, sql: str, parameters: Iterable[Any] = ()) -> list[Any]:
         """All rows of a query, as tuples."""

@@ -25,6 +25,8 @@ from hostd.store.raft import Kind, Membership
 
 STAGED = "to-restore"
 """Ending of a backup, beside the state, that takes its place at the next start."""
+SLOWEST_BYTES_S = 1_000_000
+"""A start gets through a state at least at this rate, even on a slow disk."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +171,16 @@ def _make_alone(path: Path) -> None:
             (identity, alone),
         )
         db.execute(schema.DROP_ETCD_LOG)
+
+
+def extra_start_s(data_dir: Path) -> float:
+    """Return the time that a start may need to check, copy or migrate the states that are here."""
+    states = {*data_dir.glob("*.db"), *data_dir.glob(f"*.db.{STAGED}"), state_path(data_dir)}
+    sizes = []
+    for path in states:
+        with contextlib.suppress(FileNotFoundError):
+            sizes.append(path.stat().st_size)
+    return sum(sizes) / SLOWEST_BYTES_S
 
 
 def restore_staged(path: Path) -> Survivor | None:

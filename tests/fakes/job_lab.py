@@ -51,6 +51,9 @@ class JobLab:
     async def rows(self, sql, parameters=()):
         return self.db.execute(sql, tuple(parameters)).fetchall()
 
+    async def batches(self, sql, parameters=()):
+        yield await self.rows(sql, parameters)
+
     def apply(self, command):
         return domains.apply(self.db, next(self._indexes), domains.decode(domains.encode(command)))
 

@@ -307,7 +307,7 @@ async def _scratch(config: Config, name: str) -> AsyncIterator[Path]:
     try:
         yield path
     finally:
-        path.unlink(missing_ok=True)
+        await asyncio.to_thread(path.unlink, missing_ok=True)  # Gigabytes take a while.
 
 
 @contextlib.asynccontextmanager

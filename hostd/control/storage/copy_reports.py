@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from hostd.backup.restoring import named
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.storage.lost_files import lost_objects
+from hostd.control.storage.lost_files import lost_objects, paths_of_lost
 from hostd.errors import ConflictError
 from hostd.fs.fetching.away import not_answering
 from hostd.fs.reclaim.partitions import PARTITIONS
@@ -151,8 +151,9 @@ class CopyReports:
         lost = await self.unreadable(count)
         async with self._lock:
             if lost and (is_fresh or self._named[0] != lost):
-                holders, images = await self.store.holders.all(), self.holders.here.local.images
-                self._named = lost, await asyncio.to_thread(lost_objects, images, holders, lost)
+                images, names = self.holders.here.local.images, await self.store.holders.names()
+                paths = await asyncio.to_thread(paths_of_lost, images, names, lost)
+                self._named = lost, lost_objects(await self.store.holders.of(paths), paths)
             return self._named[1] if lost else []
 
     def _summary(self, report: CopyReport) -> str:

@@ -17,15 +17,12 @@ from hostd.shared.file_names import spell
 PATHS_MAX: Final = 100
 
 
-def lost_objects(
-    images: ImageStore,
-    holders: Mapping[str, Sequence[str]],
-    lost: Collection[str],
-) -> list[LostObject]:
-    """Return the objects that need something lost, in the order of ``holders``. Blocks.
+def paths_of_lost(
+    images: ImageStore, names: Collection[str], lost: Collection[str]
+) -> dict[str, list[bytes]]:
+    """Return those of the images and blobs that lack something, with the lost paths. Blocks.
 
     Args:
-        holders: the objects that need each image and single blob.
         lost: blobs, and images whose files cannot be listed.
     """
     by_part: dict[image_parts.Part, list[bytes]] = {}
@@ -39,16 +36,27 @@ def lost_objects(
             paths += (at for at in by_part[part] if not any(hides(e, at) for e in layers[number:]))
         return paths
 
-    found: dict[str, set[bytes]] = {}
+    found: dict[str, list[bytes]] = {}
     has_blobs = not all(map(is_image, lost))
-    for name, objects in holders.items():
+    for name in names:
         try:
             is_listed = has_blobs and is_image(name) and name not in lost
             paths = lost_paths(ImageId(name)) if is_listed else []
         except Error:  # The state has named it since the count.
             continue
-        for each in objects if paths or name in lost else ():
-            found.setdefault(each, set()).update(paths)
+        if paths or name in lost:
+            found[name] = paths
+    return found
+
+
+def lost_objects(
+    holders: Mapping[str, Sequence[str]], lost: Mapping[str, Sequence[bytes]]
+) -> list[LostObject]:
+    """Return the objects that need something of ``paths_of_lost``, in the order of ``holders``."""
+    found: dict[str, set[bytes]] = {}
+    for name, objects in holders.items():
+        for each in objects:
+            found.setdefault(each, set()).update(lost[name])
     return [
         LostObject(
             name=name,

@@ -99,7 +99,7 @@ class LabInventory:
         self.unreadable = unreadable - wrong_guesses
         self._lost &= self.unreadable
         self._misses_an_index = bool(self._lost) and not self._lost.isdisjoint(
-            await self._store.holders.all()
+            await self._store.holders.names()
         )
         self.manifests = await in_thread(_by_partition, images - wrong_guesses)
 

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
+from collections.abc import Collection
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import quote
+
+import msgspec
 
 from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
@@ -31,9 +34,9 @@ _QUERIES = (
     " json_extract(request, '$.image_id'))) t WHERE t.value NOT NULL",
     "SELECT id, 'image ' || coalesce((SELECT min(name) FROM image_names WHERE image_id = id), id)"
     " FROM images",
-    f"SELECT blob, {_OBJECT} FROM dict_entries JOIN objects o ON o.id = dict_id"  # noqa: S608
+    f"SELECT blob, {_OBJECT} FROM dict_entries JOIN objects o ON o.content_id = dict_id"  # noqa: S608
     " WHERE blob NOT NULL",
-    f"SELECT blob, {_OBJECT} FROM queue_items JOIN objects o ON o.id = queue_id"  # noqa: S608
+    f"SELECT blob, {_OBJECT} FROM queue_items JOIN objects o ON o.content_id = queue_id"  # noqa: S608
     " WHERE blob NOT NULL",
     "SELECT blob, 'call ' || call_id FROM call_inputs WHERE blob NOT NULL",
     "SELECT blob, 'call ' || call_id FROM failed_inputs WHERE blob NOT NULL",
@@ -65,14 +68,31 @@ class Holders:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def all(self) -> dict[str, list[str]]:
-        """For each image id and digest, the objects that need it."""
-        found = defaultdict(list)
+    async def names(self) -> set[str]:
+        """Return the image ids and digests that some object needs."""
+        found: set[str] = set()
         for query in _QUERIES:
-            for name, holder in await self._reader.rows(query):
-                if name.startswith(("im-", "blake3:")):
+            async for rows in self._reader.batches(f"{_with(query)} DISTINCT name FROM held"):
+                found.update(name for (name,) in rows if name.startswith(("im-", "blake3:")))
+        return found
+
+    async def of(self, names: Collection[str]) -> dict[str, list[str]]:
+        """Return the objects that need each of these image ids and digests.
+
+        The holders of all content would be millions in an old lab, so callers ask for few.
+        """
+        found = defaultdict(list)
+        among = msgspec.json.encode(list(names)).decode()
+        for query in _QUERIES if names else ():
+            sql = f"{_with(query)} * FROM held WHERE name IN (SELECT value FROM json_each(?))"  # noqa: S608
+            async for rows in self._reader.batches(sql, (among,)):
+                for name, holder in rows:
                     found[name].append(holder)
         return dict(found)
+
+
+def _with(query: str) -> str:
+    return f"WITH held (name, holder) AS ({query}) SELECT"
 
 
 def is_used(path: Path) -> bool:

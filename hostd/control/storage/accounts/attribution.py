@@ -137,7 +137,7 @@ class Attribution:
                 rest = {*mentioned.images, *mentioned.blobs}.difference(
                     *owned.values(), *claims.values()
                 )
-                holders = await self._store.holders.all()
+                holders = await self._store.holders.of(rest)
                 for name in sorted(rest):
                     kind, _, title = holders.get(name, ["other"])[0].partition(" ")
                     claims.setdefault(Label(kind, "" if kind == "job" else title), {})[name] = 0
