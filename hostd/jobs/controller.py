@@ -292,7 +292,7 @@ class JobController:
                     await self._expire_before(jobs, before_us, days)
             await asyncio.sleep(EXPIRE_EVERY_S)
 
-    async def _expire_before(self, jobs: OpenJobs, before_us: int, days: int) -> None:
+    async def _expire_before(self, jobs: OpenJobs, before_us: int, days: int | None) -> None:
         while days == await self._kept_days():  # An admin who changes the setting stops this.
             kept = (*jobs.dependencies.target_ids,)
             command = ExpireJobs(at_us=self._clock.wall_us(), before_us=before_us, kept=kept)
