@@ -10,6 +10,7 @@ import signal
 import sqlite3
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from hostd.migrations import migrate_directory
@@ -38,9 +39,9 @@ def _open_until(data: Path, last: int) -> None:
         if next(numbers) == last:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    def on_statement(sql):
-        # Of the hundreds of statements that add tables, a sample is enough.
-        if " IF NOT EXISTS " not in sql or len(sql) % 40 == 0:
+    def on_statement(db, sql):
+        # A kill rolls back a whole transaction, so a sample of the hundreds in one is enough.
+        if not db.in_transaction or sql.startswith("COMMIT") or len(sql) % 20 == 0:
             count()
 
     def on_event(name, arguments):
@@ -50,7 +51,7 @@ def _open_until(data: Path, last: int) -> None:
     def traced(*arguments, **options):
         db = connect(*arguments, **options)
         db.execute("PRAGMA cache_size = 1")  # Uncommitted pages reach the disk.
-        db.set_trace_callback(on_statement)
+        db.set_trace_callback(partial(on_statement, db))
         return db
 
     sqlite3.connect = traced
