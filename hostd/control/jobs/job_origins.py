@@ -44,6 +44,8 @@ EVERY_S = scaled(2.0)
 """A volume keeps a limited number of versions, which the tasks of an array can use up quickly."""
 WHOLE_EVERY_S = 3_600.0
 """All jobs are gone through again, for expired ones and for layers that could not be read."""
+REVIEW_REST = 9
+"""That review rests so many times as long as it works."""
 CATCH_UP_S = 15.0
 """A question waits so long for the index, and is then answered from what it has."""
 JOBS_AT_ONCE, SOURCES_AT_ONCE = 500, 50
@@ -55,7 +57,8 @@ START_US = 2_000_000
 @dataclass(slots=True)
 class _Progress:
     cursor: Cursor = (0, 0)
-    generation: int = 0
+    generation: int | None = None
+    """That of the index to which the cursor belongs, or None until the index has been asked."""
     unreadable: set[str] = field(default_factory=set)
     """The images that no host could give."""
 
@@ -193,26 +196,47 @@ class JobOrigins:
     async def run(self) -> None:
         """Index what has ended, until cancelled."""
         try:
-            await self._follow()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._follow())
+                tasks.create_task(self._review())
         finally:
             await asyncio.to_thread(self.index.close)
 
     async def _follow(self) -> None:
-        whole_at_s, applied, told = 0.0, -1, ""
+        applied, told = -1, ""
         while True:
             try:
-                if time.monotonic() >= whole_at_s:
-                    self._progress.cursor = 0, 0
-                    self._progress.unreadable.clear()
-                    await self._catch_up(with_open=False)
-                    await self._drop_expired()
-                    whole_at_s = time.monotonic() + WHOLE_EVERY_S
-                elif applied != (applied := self.store.statistics().applied):
+                if applied != (applied := self.store.statistics().applied):
                     await self._catch_up(with_open=False)
             except (Error, OSError) as error:
+                applied = -1
                 if told != (told := str(error)):
                     log.warning("the files of jobs are not indexed now", why=told)
             await asyncio.sleep(EVERY_S)
+
+    async def _review(self) -> None:
+        """Go through all jobs again and again, without making a question wait for that."""
+        while True:
+            with contextlib.suppress(Error, OSError):  # ``_follow`` meets and logs the same.
+                await self._review_once()
+            await asyncio.sleep(WHOLE_EVERY_S)
+
+    async def _review_once(self) -> None:
+        failed, after = set(self._progress.unreadable), (0, 0)
+        while True:
+            began_s = time.monotonic()
+            sources, cursor = await self.store.job_outputs.of_ended(after, JOBS_AT_ONCE)
+            if cursor == after:
+                break
+            again = failed.intersection(each.image for each in sources)
+            failed -= again
+            self._progress.unreadable -= again
+            await self._add(sources)
+            after = cursor
+            await asyncio.sleep(REVIEW_REST * (time.monotonic() - began_s))
+        self._progress.unreadable -= failed  # They are those of volumes, or of purged jobs.
+        await self._add(await self.store.job_outputs.in_volumes(with_drafts=False))
+        await self._drop_expired()
 
     async def _catch_up_for_a_while(self) -> bool:
         with contextlib.suppress(TimeoutError):
@@ -226,7 +250,9 @@ class JobOrigins:
         """Several tasks may do this at once: indexing a source twice does no harm."""
         outputs, progress = self.store.job_outputs, self._progress
         if progress.generation != self.index.generation:
-            progress.generation, progress.cursor = self.index.generation, (0, 0)
+            generation = self.index.generation
+            progress.cursor = await self.index.progress()
+            progress.generation = generation
         await self._add(await outputs.in_volumes(with_drafts=with_open))
         if with_open:  # First, so that a job that ends meanwhile is seen at least once.
             await self._add(await outputs.of_open())
@@ -238,6 +264,8 @@ class JobOrigins:
             await self._add(sources)
             if progress.cursor == after:
                 progress.cursor = cursor
+                if not progress.unreadable:
+                    await self.index.record_progress(cursor)
 
     async def _add(self, sources: Sequence[Source]) -> None:
         unknown = await self.index.unknown(sources) if sources else []

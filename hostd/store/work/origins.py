@@ -46,6 +46,11 @@ CREATE TABLE IF NOT EXISTS doubtful_files (   -- in a live volume; others may ha
 CREATE TRIGGER IF NOT EXISTS doubts_go_with_source AFTER DELETE ON sources BEGIN
     DELETE FROM doubtful_files WHERE source = old.id;
 END;
+CREATE TABLE IF NOT EXISTS progress (         -- all jobs up to this one are indexed
+    one          INTEGER PRIMARY KEY CHECK (one = 1),
+    ended_at_us  INTEGER NOT NULL,
+    number       INTEGER NOT NULL
+) STRICT;
 CREATE INDEX IF NOT EXISTS files_by_digest ON files (digest, number);
 CREATE INDEX IF NOT EXISTS files_by_owner ON files (digest, owner, number);
 CREATE INDEX IF NOT EXISTS files_in_volumes ON files (digest, number) WHERE in_volume;
@@ -139,6 +144,16 @@ class OriginIndex:
                 db.executemany("INSERT OR IGNORE INTO doubtful_files VALUES (?, ?)", paths)
 
         await self._run(write)
+
+    async def progress(self) -> tuple[int, int]:
+        """Return the end and the number of the job up to which all are indexed."""
+        sql = "SELECT ended_at_us, number FROM progress"
+        return await self._run(lambda db: db.execute(sql).fetchone() or (0, 0))
+
+    async def record_progress(self, cursor: tuple[int, int]) -> None:
+        """Keep the answer of ``progress``, so that a restarted daemon goes on from there."""
+        sql = "INSERT OR REPLACE INTO progress VALUES (1, ?, ?)"
+        await self._run(lambda db: db.execute(sql, cursor))
 
     async def job_ids(self, after: str, limit: int) -> list[str]:
         """Return the next ids of the jobs that are indexed."""
