@@ -118,6 +118,7 @@ def _run_samples(host: DaemonProcess, folder: Path) -> dict[str, Any]:
     request("GET", f"/api/v1/sandboxes/{sandbox}?wait_s=50", timeout=60)
     request("GET", f"/api/v1/calls/{call}/result?wait_s=50", timeout=60)
     wait_for("the jobs have ended", lambda: not request("GET", "/api/v1/jobs")["items"])
+    ada.run("origin", str(folder / "rows.txt"))  # The question brings the index up to date.
     volume = request("GET", "/api/v1/objects?kind=volume")["items"][0]["id"]
     ids = {"app": app["id"], "function": app["functions"][0]["id"], "call": call}
     ids |= {"image": image, "sandbox": sandbox, "volume": volume}
@@ -173,6 +174,21 @@ def _add_history(state: Path, samples: dict[str, Any], jobs: int) -> None:
         db.commit()
 
 
+def _index_copies(data_dir: Path, samples: dict[str, Any]) -> None:
+    """Enter the copied jobs into the index of written files, as the leader would have over time."""
+    with closing(sqlite3.connect(data_dir / "origins.db")) as db:
+        db.execute("ATTACH ? AS state", (str(data_dir / "state.db"),))
+        db.executescript(f"""
+            PRAGMA synchronous = OFF; PRAGMA cache_size = -500000;
+            CREATE TEMP TABLE written AS SELECT path, digest, size_bytes FROM files
+                JOIN sources ON id = source WHERE job_id = '{samples["jobs"]["trained"]}';
+            INSERT OR IGNORE INTO sources SELECT NULL, job_id, position, 0, '', 0, files
+                FROM job_tasks WHERE files != '';
+            INSERT OR IGNORE INTO files SELECT sources.id, written.*, owner, number, 0
+                FROM sources CROSS JOIN jobs ON jobs.id = job_id CROSS JOIN written;
+        """)
+
+
 def make(data_dir: Path, jobs: int) -> dict[str, Any]:
     """Fill an empty directory, and return the content of its file ``SAMPLES``."""
     data_dir.mkdir(parents=True, exist_ok=True)
@@ -181,6 +197,7 @@ def make(data_dir: Path, jobs: int) -> dict[str, Any]:
         samples = _run_samples(host, Path(folder))
         _add_images_and_volumes(host, samples, jobs // 1_000)
     _add_history(data_dir / "state.db", samples, jobs)
+    _index_copies(data_dir, samples)
     (data_dir / SAMPLES).write_text(json.dumps(samples))
     return samples
 

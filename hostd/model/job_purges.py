@@ -33,6 +33,8 @@ class PurgePreview(Reply, frozen=True, kw_only=True):
     """One copy of the content that nothing else of their owners has."""
     spared: int
     """So many further jobs match, but they are kept, or a queued job depends on them."""
+    next_after: int | None = None
+    """If further jobs may match, this is the value of ``after`` that selects among those."""
 
 
 class CallPurge(Record, frozen=True, kw_only=True):

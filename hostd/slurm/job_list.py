@@ -12,6 +12,8 @@ from hostd.slurm.notation import numbers_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from hostd.slurm.client import Client, Record
 
 STATES = {
@@ -69,10 +71,19 @@ def fetch(
 ) -> list[Record]:
     """The jobs that match all lists that are not empty, and are open or ended since a time."""
     query = {"user": [*map(user_name, users)], "name": names, "since": [str(int(since_s))]}
-    rows: list[Record] = []
+    return [row for page in pages(client, ids, query) for row in page]
+
+
+def pages(client: Client, ids: list[str], query: dict[str, list[str]]) -> Iterator[list[Record]]:
+    """Yield the pages of a list of jobs, of which there is at least one."""
     for at in range(0, len(ids) or 1, IDS_AT_ONCE):
-        rows += client.get("/jobs", {**query, "id": ids[at : at + IDS_AT_ONCE]})["items"]
-    return rows
+        wanted = {**query, "id": ids[at : at + IDS_AT_ONCE]}
+        while True:
+            page = client.get("/jobs", wanted)
+            yield page["items"]
+            if not page["next_cursor"]:
+                break
+            wanted["cursor"] = [page["next_cursor"]]
 
 
 def singly(rows: list[Record]) -> list[Record]:

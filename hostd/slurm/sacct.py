@@ -22,6 +22,8 @@ from hostd.slurm.notation import (
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from hostd.slurm.arguments import Options
     from hostd.slurm.client import Client, Record
 
@@ -92,6 +94,11 @@ LONG = (
     "MinCPUTask,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES"
 )
 UNITS = "KMGTP"
+_TASK_STATES = {
+    **{"COMPLETED": "succeeded", "CANCELLED": "cancelled"},
+    **{"PENDING": "queued", "RUNNING": "running"},
+}
+"""hostd's names for Slurm's states. All the others are kinds of failure."""
 _STOPPED = ("CANCELLED", "TIMEOUT", "PREEMPTED", "NODE_FAIL")
 
 
@@ -107,38 +114,49 @@ def run(words: list[str], client: Client) -> int:
     if unit not in UNITS:
         raise CommandError(f"Invalid unit type '{unit}'. Possible options are '{UNITS}'")
     wanted = options.listed("format", "fields") or (default or DEFAULT).split(",")
-    accounting_lines(WIDTHS, wanted, [], options)  # A wrong field is refused first.
-    lines = []
-    for row in _chosen(client, options):
-        lines.append(_job(row))
-        if row["memory_mib"] and (unit or "noconvert" in options):
-            lines[-1]["ReqMem"] = _size(row["memory_mib"] * row["node_count"] << 20, unit or "M")
-        if row["is_batch"] and row["nodes"] and "allocations" not in options:
-            lines.append(_batch(row, lines[-1]))
-            lines[-1] |= _usage(row, unit or ("" if "noconvert" in options else None))
-    show(accounting_lines(WIDTHS, wanted, lines, options))
+    heading = accounting_lines(WIDTHS, wanted, [], options)  # A wrong field is refused first.
+    for number, page in enumerate(_chosen(client, options)):
+        lines = [line for row in page for line in _lines(row, unit, options)]
+        show(accounting_lines(WIDTHS, wanted, lines, options)[len(heading) if number else 0 :])
     return 0
 
 
-def _chosen(client: Client, options: Options) -> list[Record]:
+def _lines(row: Record, unit: str, options: Options) -> list[Record]:
+    job = _job(row)
+    if row["memory_mib"] and (unit or "noconvert" in options):
+        job["ReqMem"] = _size(row["memory_mib"] * row["node_count"] << 20, unit or "M")
+    if not (row["is_batch"] and row["nodes"]) or "allocations" in options:
+        return [job]
+    return [job, _batch(row, job) | _usage(row, unit or ("" if "noconvert" in options else None))]
+
+
+def _chosen(client: Client, options: Options) -> Iterator[list[Record]]:
+    """Yield the jobs page by page, so that a year of them needs no more memory than a day."""
     typed = [re.sub(r"\.\w+", "", text) for name, text in options.pairs if name == "jobs"]
     ids, users, now_s = job_list.references(typed), options.listed("user", "uid"), time.time()
     if not (ids or users or "allusers" in options or os.getuid() == 0):
         users = [job_list.own_name()]
     start = options.get("starttime", "" if ids else "today")
     since_s = max(moment_of(start, now_s), 0) if start else 0
-    rows = job_list.fetch(client, ids, users, options.listed("name"), since_s=since_s)
-    if "endtime" in options:  # The leader's clock may be ahead of this host's.
-        until_s = moment_of(options["endtime"], now_s)
-        rows = [row for row in rows if until_s >= min(row["submitted_s"], now_s)]
-    for row in rows:
-        row["state"] = row["state"].replace("COMPLETING", "RUNNING")
-    filters = {"state": job_list.states_of(options.listed("state")), "qos": options.listed("qos")}
+    states = job_list.states_of(options.listed("state"))
+    query = {
+        "user": [*map(job_list.user_name, users)],
+        "name": options.listed("name"),
+        "since": [str(int(since_s))],
+        "ended_as": [_TASK_STATES.get(each, "failed") for each in states],
+    }
+    # The leader's clock may be ahead of this host's, so the present is no limit.
+    if "endtime" in options and (until_s := moment_of(options["endtime"], now_s)) < now_s:
+        query["until"] = [str(max(int(until_s), 0))]
+    filters = {"state": states, "qos": options.listed("qos")}
     filters |= {"partition": options.listed("partition"), "account": options.listed("accounts")}
-    rows = [row for row in rows if all(row[k] in v for k, v in filters.items() if v)]
-    if hosts := set(hosts_of(options.get("nodelist", ""))):
-        rows = [row for row in rows if hosts.intersection(row["nodes"])]
-    return job_list.singly(rows) if "array" in options else rows
+    hosts = set(hosts_of(options.get("nodelist", "")))
+    for page in job_list.pages(client, ids, query):
+        for row in page:
+            row["state"] = row["state"].replace("COMPLETING", "RUNNING")
+        rows = [row for row in page if all(row[k] in v for k, v in filters.items() if v)]
+        rows = [row for row in rows if not hosts or hosts.intersection(row["nodes"])]
+        yield job_list.singly(rows) if "array" in options else rows
 
 
 def _job(row: Record) -> Record:

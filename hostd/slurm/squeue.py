@@ -177,7 +177,8 @@ def _chosen(client: Client, options: Options, others: list[str]) -> list[Record]
     if hosts := set(hosts_of(options.get("nodelist", ""))):
         rows = [row for row in rows if hosts.intersection(row["nodes"])]
     if "start" in options:
-        due = {row["id"]: row for row in client.get("/jobs", {"forecast": ["1"]})["items"]}
+        pages = job_list.pages(client, [], {"forecast": ["1"]})
+        due = {row["id"]: row for page in pages for row in page}
         rows = [{**row, "due_s": due.get(row["id"], row)["due_s"]} for row in rows]
     return job_list.singly(rows) if "array" in options else rows
 

@@ -32,6 +32,7 @@ _APART: Final = (
     "answers",
     "backups",
     "job_volumes",
+    "version_readers",
     "expired_job_images",
     "retired_versions",
     "rollback_content",

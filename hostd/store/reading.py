@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -91,8 +91,8 @@ class Reader:
                 yield list(rows)
 
     async def rows(self, sql: str, parameters: Iterable[Any] = ()) -> list[Any]:
-        """All rows of a query, as tuples."""
-        values = tuple(parameters)
+        """All rows of a query, as tuples. Named parameters come as a mapping."""
+        values = parameters if isinstance(parameters, Mapping) else tuple(parameters)
         try:
             return list(await self._db.execute_fetchall(sql, values))
         except sqlite3.OperationalError as error:

@@ -125,7 +125,9 @@ from hostd.store.work.job_expiry import JobExpiry
 from hostd.store.work.job_import_times import JobImportTimes
 from hostd.store.work.job_logs import JobLogs
 from hostd.store.work.job_outputs import JobOutputs
+from hostd.store.work.job_pages import JobPages
 from hostd.store.work.job_records import JobRecords
+from hostd.store.work.job_search import JobSearch
 from hostd.store.work.job_volumes import JobVolumes
 from hostd.store.work.job_workspaces import JobWorkspaces
 from hostd.store.work.rank_findings import RankFindings
@@ -184,6 +186,8 @@ class Store:
         self.calls = Calls(reader)
         self.attempts = AttemptRecords(reader)
         self.jobs = JobRecords(reader)
+        self.job_search = JobSearch(reader)
+        self.job_pages = JobPages(reader)
         self.notifications = Notifications(reader)
         self.usage = UsageRecords(reader)
         self.settings = SettingRecords(reader)

@@ -20,6 +20,8 @@ class CountedState:
 
     def fill(self, table, count, **values):
         """Add rows. Each value is SQL, in which ``n`` counts from 1. Other columns are empty."""
+        if table == "jobs":
+            values.setdefault("program", "'{}'")
         columns = self.db.execute(f"PRAGMA table_info({table})").fetchall()
         for _, name, kind, is_required, default, _ in columns:
             if is_required and default is None:

@@ -17,6 +17,8 @@ class OldState:
         db.execute("PRAGMA user_version = 8")
 
     def add(self, table, **values):
+        if table == "jobs":
+            values.setdefault("program", "{}")
         for _, name, kind, is_required, _, is_key in self.rows(f"PRAGMA table_info({table})"):
             if is_required and not is_key:
                 values.setdefault(name, {"TEXT": "", "BLOB": b""}.get(kind, 0))

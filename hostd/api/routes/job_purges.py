@@ -34,6 +34,7 @@ _PARTS: Final[dict[str, PurgedPart]] = {each: each for each in get_args(PurgedPa
         ("larger_than_bytes", "only those of at least this size"),
         ("states", "only those that have ended so, separated by commas"),
         ("part", "what would be purged: all (the default), files or earlier_attempts"),
+        ("after", "next_after of the reply before"),
     ),
 )
 async def preview_purge(
@@ -57,7 +58,7 @@ async def preview_purge(
         return await previews.of_jobs(list({each.id: each for each in found}.values()), wanted)
     owner = query.get("owner") or owner_of(request)
     check_owner(request, owner, "each of these jobs")
-    return await previews.of_owner(owner, wanted)
+    return await previews.of_owner(owner, wanted, number_of(request, "after", 0, 2**60))
 
 
 @route("POST /call-purges", public=False, grows=True, event="asked to purge results of calls")

@@ -9,7 +9,7 @@ from hostd.api.auth.admission import Owner, Who, caller_of, identity_of
 from hostd.api.auth.job_access import check_may_queue
 from hostd.api.auth.ownership import acts_for, may_access
 from hostd.api.auth.redaction import slurm_task_for
-from hostd.api.route import body_of, reply, route, whole_number
+from hostd.api.route import body_of, reply, reply_list, route, whole_number
 from hostd.api.routes.jobs import noting_job_changes
 from hostd.clock import Clock
 from hostd.config import Config
@@ -19,7 +19,7 @@ from hostd.control.jobs.job_views import Found, JobViews
 from hostd.control.jobs.jobs import Jobs
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs, find
-from hostd.control.work.slurm_views import SlurmViews
+from hostd.control.work.slurm_views import Place, SlurmViews
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import ContainerId
 from hostd.model import may
@@ -34,8 +34,10 @@ from hostd.model.slurm import (
     SlurmTask,
 )
 from hostd.store import Store
+from hostd.store.work.job_pages import JobPeriod
 
 WAIT_S_MAX = 30
+TIME_MAX_S = 10**12
 _OF_SCONTROL = ("time_s", "more_time_s", "begin_at_us", "memory_mib")
 _NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma")
 
@@ -90,31 +92,42 @@ async def submit_slurm_job(
         ("user", "only those of this user"),
         ("name", "only those with this name"),
         ("since", "also those that have ended since this Unix time"),
+        ("until", "only those that were submitted by this Unix time"),
+        ("ended_as", "of the ended ones, only those with a task in this state; repeatable"),
         ("forecast", "1: with their expected starts"),
+        ("cursor", "next_cursor of the reply before"),
     ),
+    reply=SlurmTask,
+    many=True,
     containers=itself,
 )
 async def list_slurm_jobs(
     store: Store, clock: Clock, slurm_views: SlurmViews, request: web.Request
-) -> list[SlurmTask]:
-    """List jobs, for squeue and sacct."""
+) -> web.Response:
+    """List jobs page by page, for squeue and sacct."""
     query = request.query
     now_s = clock.wall_us() // 10**6
-    tasks = await slurm_views.list_tasks(
-        refs=query.getall("id", []),
+    until_s = whole_number("until", query.get("until", str(TIME_MAX_S)), TIME_MAX_S)
+    period = JobPeriod(
+        since_us=whole_number("since", query.get("since", str(now_s)), TIME_MAX_S) * 10**6,
+        until_us=(until_s + 1) * 10**6 - 1,
         owners=query.getall("user", []),
         names=query.getall("name", []),
-        since_s=whole_number("since", query.get("since", str(now_s)), 10**12),
+        task_states=query.getall("ended_as", []),
     )
+    job, _, task = query.get("cursor", "0_0").partition("_")
+    start = Place(whole_number("cursor", job, 10**15), whole_number("cursor", task, 10**15))
+    tasks, following = await slurm_views.list_tasks(period, query.getall("id", []), start)
     if query.get("forecast") == "1":
         tasks = await slurm_views.with_forecasts(tasks)
     others = {each.hostd_id for each in tasks if not acts_for(request, each.user)}
     jobs = {row.id: things.of_job(row) for row in await store.jobs.by_ids(others)}
-    return [
+    shown = [
         slurm_task_for(request, each, jobs[each.hostd_id]) if each.hostd_id in others else each
         for each in tasks
         if each.hostd_id in jobs or each.hostd_id not in others
     ]
+    return reply_list(shown, f"{following.job}_{following.task}" if following else None)
 
 
 @route(

@@ -427,7 +427,8 @@ def _preview_purge(
     states: Sequence[str],
     user: str | None,
 ) -> PurgePreview:
-    request = routes.preview_purge(
+    request = partial(
+        routes.preview_purge,
         jobs=",".join(jobs) or None,
         owner=user,
         older_than_s=math.ceil((older_than or 0) * DAY),
@@ -435,7 +436,15 @@ def _preview_purge(
         states=",".join(states) or None,
         part=part,
     )
-    return settings.api.call(request)
+    whole = settings.api.call(request())
+    while whole["next_after"] is not None:  # A long selection comes in several pages.
+        page = settings.api.call(request(after=whole["next_after"]))
+        whole["items"] += page["items"]
+        whole["freed_bytes"] += page["freed_bytes"]
+        whole["spared"] += page["spared"]
+        whole["next_after"] = page["next_after"]
+    whole["items"].sort(key=lambda each: each["ended_at_us"])
+    return whole
 
 
 def _is_task(settings: Settings, job: str) -> bool:

@@ -513,7 +513,7 @@ class JobViews:
         read_queue = self._stored_queue if is_leaderless else self._queue
         rows, total = await read_queue(wanted, limit)
         if ended or wanted.state in ENDED:
-            past, count = await self.store.jobs.ended(
+            past, count = await self.store.job_search.ended(
                 owner=wanted.owner,
                 name=wanted.name,
                 text=wanted.text,

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from functools import cache
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.control.jobs.job_views import Found
@@ -24,6 +27,9 @@ from hostd.peer.storage.lab_inventory import LabInventory
 from hostd.store import Store
 from hostd.store.files.job_content import JobContent
 
+JOBS_AT_ONCE: Final = 500
+SELECTED_MAX: Final = 25_000
+"""A preview ends after about so many jobs, and the client then asks for the next."""
 _DELETED: Final[dict[PurgedPart, tuple[PurgedPart, ...]]] = {
     "all": ("all", "files", "earlier_attempts"),
     "files": ("files", "earlier_attempts"),
@@ -42,6 +48,14 @@ class Selection:
     """Empty means any."""
 
 
+class _Measured(NamedTuple):
+    """A job or a task, with the content that a purge would delete."""
+
+    job_id: str
+    item: PurgeableJob
+    parts: list[JobContent]
+
+
 @dataclass(frozen=True)
 class PurgePreviews:
     """Answers ``hostctl job purge`` before it deletes anything. It is used on the leader."""
@@ -52,35 +66,43 @@ class PurgePreviews:
     lab: LabInventory
     job_controller: JobController
 
-    async def of_owner(self, owner: str, wanted: Selection) -> PurgePreview:
-        """Return the preview for those of a person's ended jobs that match."""
-        rows = await self.store.jobs.ended_outlines(owner)
-        return await self.of_jobs([Found(row, None) for row in rows], wanted)
+    async def of_owner(self, owner: str, wanted: Selection, after: int) -> PurgePreview:
+        """Return the preview for a person's first matching jobs whose numbers follow ``after``."""
+        await self.lab.refresh()  # It brings the indexes that this host lacks.
+        age_us = wanted.older_than_s * 1_000_000
+        before_us = self.clock.wall_us() - age_us if age_us else 2**62
+        measured: list[_Measured] = []
+        while rows := await self.store.jobs.ended_outlines(
+            owner, states=wanted.states, before_us=before_us, after=after, limit=JOBS_AT_ONCE
+        ):
+            if len(measured) >= SELECTED_MAX:
+                return replace(await self._preview(measured, wanted), next_after=after)
+            measured += await self._measure([Found(row, None) for row in rows], wanted)
+            after = rows[-1].number
+        return await self._preview(measured, wanted)
 
     async def of_jobs(self, jobs: Sequence[Found], wanted: Selection) -> PurgePreview:
         """Return the preview for those of some jobs and tasks that match."""
+        await self.lab.refresh()
         matching = [each for each in jobs if self._matches(each, wanted)]
-        await self.lab.refresh()  # It brings the indexes that this host lacks.
+        return await self._preview(await self._measure(matching, wanted), wanted)
+
+    async def _preview(self, measured: Sequence[_Measured], wanted: Selection) -> PurgePreview:
         protected = set(await self.store.job_volumes.kept())
         if wanted.part == "all":
             protected.update((await self.job_controller.ready()).dependencies.target_ids)
-        owned = await self.store.owned_content.all()
-        items: list[PurgeableJob] = []
-        freed_bytes = spared = 0
-        for owner in {each.row.owner for each in matching}:
-            content = await self.store.owned_content.of_jobs(owner)
-            own = [each for each in matching if each.row.owner == owner]
-            deleted: set[JobContent] = set()
-            for found, parts, size in await asyncio.to_thread(self._measure, own, content, wanted):
-                if found.row.id in protected:
-                    spared += 1
-                else:
-                    deleted.update(parts)
-                    items.append(_item(found, size))
+        chosen = [each for each in measured if each.job_id not in protected]
+        owned = await self.store.owned_content.all() if chosen else {}
+        freed_bytes = 0
+        for owner in {each.item.owner for each in chosen}:
             claims = [names for (*_, holder), names in owned.items() if holder == owner]
-            freed_bytes += await asyncio.to_thread(self._freed_bytes, deleted, content, claims)
-        items.sort(key=lambda each: each.ended_at_us)
-        return PurgePreview(items=items, freed_bytes=freed_bytes, spared=spared)
+            own = [each for each in chosen if each.item.owner == owner]
+            freed_bytes += await self._freed_bytes(owner, own, claims)
+        return PurgePreview(
+            items=sorted((each.item for each in chosen), key=lambda item: item.ended_at_us),
+            freed_bytes=freed_bytes,
+            spared=len(measured) - len(chosen),
+        )
 
     def _matches(self, found: Found, wanted: Selection) -> bool:
         status = found.row.status
@@ -92,39 +114,48 @@ class PurgePreviews:
         before_us = self.clock.wall_us() - wanted.older_than_s * 1_000_000
         return not wanted.older_than_s or status.ended_at_us < before_us
 
-    def _measure(
-        self, jobs: Sequence[Found], content: Sequence[JobContent], wanted: Selection
-    ) -> list[tuple[Found, list[JobContent], int]]:
-        """Return the jobs that are large enough, each with what it would lose and its size."""
+    async def _measure(self, jobs: Sequence[Found], wanted: Selection) -> list[_Measured]:
+        """Return the jobs that are large enough, each with what it would lose."""
         by_job = defaultdict[str, list[JobContent]](list)
-        for each in content:
+        for each in await self.store.owned_content.of_jobs({each.row.id for each in jobs}):
             by_job[each.job_id].append(each)
-        measured = []
-        for found in paced(jobs):
-            is_task = found.position is not None
-            deleted = _DELETED["files" if is_task and wanted.part == "all" else wanted.part]
-            parts = [
-                each
-                for each in by_job[found.row.id]
-                if each.part in deleted and found.position in (None, each.position)
-            ]
-            size = sum(self._blobs(_sizes(parts)).values())
-            if (parts or wanted.part == "all") and size >= wanted.larger_than_bytes:
-                measured.append((found, parts, size))
-        return measured
 
-    def _freed_bytes(
-        self,
-        deleted: set[JobContent],
-        content: Sequence[JobContent],
-        claims: Sequence[Mapping[str, int]],
+        @cache
+        def size_of(content: frozenset[tuple[str, int]]) -> int:
+            return sum(self._blobs(dict(content)).values())
+
+        def measure() -> Iterator[_Measured]:
+            for found in paced(jobs):
+                is_task = found.position is not None
+                deleted = _DELETED["files" if is_task and wanted.part == "all" else wanted.part]
+                parts = [
+                    each
+                    for each in by_job[found.row.id]
+                    if each.part in deleted and found.position in (None, each.position)
+                ]
+                size = size_of(frozenset(_sizes(parts).items()))
+                if (parts or wanted.part == "all") and size >= wanted.larger_than_bytes:
+                    yield _Measured(found.row.id, _item(found, size), parts)
+
+        return await asyncio.to_thread(list, measure())
+
+    async def _freed_bytes(
+        self, owner: str, chosen: Sequence[_Measured], claims: Sequence[Mapping[str, int]]
     ) -> int:
-        """Return the size of the deleted blobs that the owner's other content lacks. Blocks."""
-        going = _sizes(deleted)
-        staying = {name: 0 for names in claims for name in names if name not in going}
-        staying |= _sizes(each for each in content if each not in deleted)
-        blobs, kept = self._blobs(going), self._blobs(staying)
-        return sum(size for blob, size in paced(blobs.items()) if blob not in kept)
+        """Return the size of the deleted blobs that the owner's other content lacks."""
+        records, job_ids = self.store.owned_content, {each.job_id for each in chosen}
+        deleted = {part for each in chosen for part in each.parts}
+        going, content = _sizes(deleted), await records.of_jobs(job_ids)
+        elsewhere = await records.in_other_jobs(owner, going, job_ids)
+
+        def measure() -> int:
+            staying = {name: 0 for names in claims for name in names if name not in going}
+            staying |= dict.fromkeys(elsewhere, 0)
+            staying |= _sizes(each for each in content if each not in deleted)
+            blobs, kept = self._blobs(going), self._blobs(staying)
+            return sum(size for blob, size in paced(blobs.items()) if blob not in kept)
+
+        return await asyncio.to_thread(measure)
 
     def _blobs(self, content: Mapping[str, int]) -> dict[str, int]:
         """Return the distinct blobs of some images and single blobs, with their sizes. Blocks."""

@@ -111,7 +111,7 @@ class Comparisons:
         """Return the other jobs that have the name and the owner of a whole job, latest first."""
         found: dict[str, JobRow] = {}
         for name, owner in {(e.row.name, e.row.owner) for e in jobs if e.position is None}:
-            ended, count = await self.store.jobs.ended(
+            ended, count = await self.store.job_search.ended(
                 owner=owner, name=name, text="", state="", limit=NAMESAKES_MAX
             )
             latest = await self.store.jobs.named(name, owner, limit=NAMESAKES_MAX)

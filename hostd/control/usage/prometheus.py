@@ -58,7 +58,7 @@ async def exposition(  # noqa: PLR0913 - one for each source of figures
         *_loop_pauses(hosts, gpu_views.monitor.reports),
         *_gpus(await gpu_views.gpus()),
         *_queue(clock, allocator),
-        _family("jobs", "Jobs that are kept.", "owner state", await accounting.job_counts()),
+        _family("jobs", "Jobs that are kept.", "owner state", await store.job_search.counts()),
         _family("job_tasks", "Tasks of open jobs.", "owner state", await accounting.task_counts()),
         *_usage(await accounting.sums(["user", "kind"])),
         *_calls(dispatcher),

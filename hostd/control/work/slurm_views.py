@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import math
 import re
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -36,11 +40,14 @@ from hostd.model.slurm import (
 from hostd.peer import Cluster
 from hostd.store import Store
 from hostd.store.work.job_actions import JobAction, cancelled_by
+from hostd.store.work.job_pages import JobPeriod
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 
 FIRST_PRIORITY = 1_000_000
 FORECASTS_MAX = 1_000
 LOOK_S = 0.02
+PAGE_TASKS = 2_000
+ALL_POSITIONS = range(2**62)
 _FAILURES: Mapping[str | None, tuple[str, str]] = {
     "timed_out": ("TIMEOUT", "TimeLimit"),
     "out_of_memory": ("OUT_OF_MEMORY", "OutOfMemory"),
@@ -49,6 +56,28 @@ _FAILURES: Mapping[str | None, tuple[str, str]] = {
     "interrupted": ("NODE_FAIL", "NodeDown"),
 }
 """State and reason by outcome."""
+
+
+class Place(NamedTuple):
+    """The number of a job and the index of one of its tasks, at which a page begins."""
+
+    job: int = 0
+    task: int = 0
+
+
+class _Page(NamedTuple):
+    rows: list[JobRow]
+    tasks: list[TaskRow]
+    positions: range
+    """Only the tasks with these indexes belong to the page."""
+    next: Place | None
+
+
+def _most_lines(row: JobRow) -> int:
+    """Return how many lines a job may have. While none of its tasks has started, they share one."""
+    counts = row.status.counts
+    has_started = row.status.started_at_us or not counts.keys() <= {"queued", "held"}
+    return max(sum(counts.values()), 1) if has_started else 1
 
 
 @dataclass(frozen=True)
@@ -62,9 +91,13 @@ class SlurmViews:
     jobs: Jobs
 
     async def list_tasks(
-        self, *, refs: Sequence[str], owners: Sequence[str], names: Sequence[str], since_s: int
-    ) -> list[SlurmTask]:
-        """Return the tasks that match each non-empty list, and are open or ended since then."""
+        self, period: JobPeriod, refs: Sequence[str], start: Place
+    ) -> tuple[list[SlurmTask], Place | None]:
+        """Return a page of the tasks of a period, and the place at which the next page begins.
+
+        Args:
+            refs: if there are any, only these jobs and tasks are meant.
+        """
         await self.job_controller.ready()
         records, chosen = self.store.jobs, defaultdict(set)
         for ref in refs:
@@ -72,25 +105,51 @@ class SlurmViews:
                 found = await find(self.store, ref)
                 chosen[found.row.id].add(found.position)
         if refs and not chosen:
-            return []
-        rows = await records.for_slurm(
-            ids=chosen, owners=owners, names=names, since_us=since_s * 10**6
-        )
-        started = [
-            row.id
-            for row in rows
-            if row.status.counts.keys() != {"queued"} or row.status.started_at_us
-        ]
-        tasks, attempts = await records.tasks(started), await records.last_attempts(started)
+            return [], None
+        page = await self._page(dataclasses.replace(period, ids=chosen), start, chosen)
+        rows, tasks = page.rows, page.tasks
+        attempts = await records.last_attempts(tasks)
         infos = self.job_views.infos_of([row for row in rows if not row.status.ended_at_us])
         targets = {key for row in rows for key in re.findall(r"fc-\w{26}", row.dependency)}
         numbers = {row.id: row.number for row in await records.by_ids(targets)}
-        actions = await self.store.job_actions.of(started)
+        cancelled = [row.id for row in rows if "cancelled" in row.status.counts]
+        actions = await self.store.job_actions.of(cancelled)
         listing = _Listing(infos, tasks, attempts, actions, known_nodes(self.cluster), numbers)
         made = await asyncio.to_thread(
-            lambda: [task for row in rows for task in listing.of(row, chosen.get(row.id, {None}))]
+            lambda: [
+                task
+                for row in rows
+                for task in listing.of(row, chosen.get(row.id, {None}), page.positions)
+            ]
         )
-        return [task for task in made if not 0 < task.ended_s < since_s]
+        since_s = period.since_us // 10**6
+        return [task for task in made if not 0 < task.ended_s < since_s], page.next
+
+    async def _page(
+        self, period: JobPeriod, start: Place, chosen: Mapping[str, set[int | None]]
+    ) -> _Page:
+        """Return jobs with ``PAGE_TASKS`` tasks at most, or a part of one larger array."""
+        records = self.store.jobs
+        found = await self.store.job_pages.page(
+            period, first_number=start.job, limit=PAGE_TASKS + 1
+        )
+        sizes = accumulate(map(_most_lines, found))
+        count = sum(size <= PAGE_TASKS for size in sizes)
+        is_resumed = bool(found and start.task) and found[0].number == start.job
+        if not found or (count and not is_resumed):
+            tasks = await records.tasks([row.id for row in found[:count]])
+            following = Place(found[count].number) if found[count:] else None
+            return _Page(found[:count], tasks, ALL_POSITIONS, following)
+        row, first = found[0], start.task if is_resumed else 0
+        following = Place(found[1].number) if found[1:] else None
+        if None not in (named := chosen.get(row.id, {None})):
+            single = [await records.task(row.id, each) for each in named if each is not None]
+            return _Page([row], list(filter(None, single)), ALL_POSITIONS, following)
+        tasks = await records.tasks_from(row.id, first, limit=PAGE_TASKS + 1)
+        if len(tasks) <= PAGE_TASKS:
+            return _Page([row], tasks, ALL_POSITIONS[first:], following)
+        end = tasks.pop().position
+        return _Page([row], tasks, range(first, end), Place(row.number, end))
 
     async def with_forecasts(self, tasks: list[SlurmTask]) -> list[SlurmTask]:
         """With the middle of the range in which each is expected to start."""
@@ -161,12 +220,13 @@ class _Listing:
         for attempt in sorted(attempts, key=lambda each: each.rank):
             self._ranks[attempt.job_id, attempt.position].append(attempt)
 
-    def of(self, row: JobRow, positions: set[int | None]) -> Iterator[SlurmTask]:
-        """Its tasks that are asked for; None is all."""
+    def of(self, row: JobRow, positions: set[int | None], page: range) -> Iterator[SlurmTask]:
+        """Its tasks that are asked for, where None is all that the page has."""
         job, shared = Job(row, self._tasks[row.id]), self._shared(row)
         indexes = job.array.indexes
         untouched: dict[bool, list[int]] = {}
-        for index in indexes if None in positions else sorted(filter(job.array.has, positions)):  # type: ignore[arg-type]
+        on_page = indexes[bisect_left(indexes, page.start) : bisect_left(indexes, page.stop)]
+        for index in on_page if None in positions else sorted(filter(job.array.has, positions)):  # type: ignore[arg-type]
             task = job.task(index)
             has_own = index in row.terms.of_tasks or index in row.program.of_tasks
             if row.terms.array and not (task.attempts or has_own) and None in positions:
@@ -270,7 +330,7 @@ def _wait(job: Job, index: int, info: JobInfo | None) -> str:
         return "Dependency"
     if job.terms.of_task(index).begin_at_us > ids.now_us():
         return "BeginTime"
-    if job.terms.array and job.count("running") >= job.array.at_once:
+    if job.terms.array and job.status.counts.get("running", 0) >= job.array.at_once:
         return "JobArrayTaskLimit"
     place = info.place if info else None
     return "None" if place is None else "Resources" if place == 1 else "Priority"

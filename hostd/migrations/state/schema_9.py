@@ -15,6 +15,7 @@ from hostd.migrations.state import (
     deferred_deletions,
     grants,
     job_calls,
+    job_indexes,
     lasting_data,
     members,
     rented_work,
@@ -121,5 +122,6 @@ def migrate(db: sqlite3.Connection) -> None:
     volume_history.migrate(db)
     schedule_runs.migrate(db)
     volume_locks.migrate(db)
+    job_indexes.migrate(db)
     lasting_data.migrate(db)
     deferred_deletions.migrate(db)

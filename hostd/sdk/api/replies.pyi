@@ -1489,6 +1489,7 @@ class PurgePreview(TypedDict):
     items: list[PurgeableJob]
     freed_bytes: int
     spared: int
+    next_after: int | None
 
 class PurgeableCall(TypedDict):
     id: str

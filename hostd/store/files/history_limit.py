@@ -25,8 +25,11 @@ _HISTORY: Final = f"""
 SELECT version, image_id, size_bytes,
     version <= coalesce((SELECT version FROM unlimited_versions WHERE volume_id = ?1), 0)
     OR EXISTS (
-        SELECT 1 FROM job_volumes j LEFT JOIN job_attempts a USING (container_id)
-        WHERE (j.volume_id, j.image_id) = (?1, v.image_id) AND (is_kept OR a.ended_at_us = 0)
+        SELECT 1 FROM job_volumes j INDEXED BY job_volumes_kept
+        WHERE (j.volume_id, j.image_id) = (?1, v.image_id) AND is_kept
+    ) OR v.image_id IN (
+        SELECT image_id FROM job_attempts CROSS JOIN job_volumes USING (container_id)
+        WHERE NOT is_settled AND ended_at_us = 0 AND volume_id = ?1
     ),
     writer = '',
     is_draft AND NOT EXISTS (

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from typing import Final
 
 from hostd.store.files import served_weights
 from hostd.store.files.earlier_attempts import ATTEMPTS, IS_EARLIER, IS_EXPENDABLE
-from hostd.store.files.job_content import JobContent, content_of_jobs
+from hostd.store.files.job_content import JobContent, content_of_jobs, in_other_jobs
 from hostd.store.files.retired_versions import RETAINED
 from hostd.store.reading import Reader
 
@@ -98,9 +98,15 @@ class OwnedContent:
                             found.setdefault((kind, name, owner), {}).setdefault(content, size)
         return found
 
-    async def of_jobs(self, owner: str) -> list[JobContent]:
-        """Return the images and blobs of each of a person's jobs."""
-        return await content_of_jobs(self._reader, owner)
+    async def of_jobs(self, job_ids: Collection[str]) -> list[JobContent]:
+        """Return the images and blobs of each of these jobs."""
+        return await content_of_jobs(self._reader, job_ids)
+
+    async def in_other_jobs(
+        self, owner: str, names: Collection[str], job_ids: Collection[str]
+    ) -> set[str]:
+        """Return those images and blobs that a person also has in jobs other than these."""
+        return await in_other_jobs(self._reader, owner, names, job_ids)
 
     async def uploads(self) -> AsyncIterator[str]:
         """Yield JSON pages of all uploads, each with its blob, size, time and uploader's key."""

@@ -47,7 +47,7 @@ CREATE TABLE retired_versions (       -- the first eight columns are those of vo
     PRIMARY KEY (volume_id, version)
 ) STRICT;
 CREATE INDEX retired_versions_by_image ON retired_versions (volume_id, image_id);
-CREATE INDEX job_volumes_by_image ON job_volumes (volume_id, image_id);
+CREATE INDEX job_volumes_by_image ON job_volumes (volume_id, image_id, job_id);
 CREATE TRIGGER retired_go_with_volume AFTER DELETE ON objects
 WHEN old.kind = 'volume' AND old.id NOT IN (SELECT id FROM deleted_volumes) BEGIN
     {deferring("volume", "old.id")};
@@ -156,8 +156,8 @@ class RetiredVersions:
 
     async def job_counts(self, volume_id: str) -> dict[ImageId, int]:
         """Return how many recorded jobs have read each image of a volume."""
-        sql = "SELECT image_id, count(DISTINCT job_id) FROM job_volumes WHERE volume_id = ?"
-        rows = await self._reader.rows(f"{sql} GROUP BY 1", (volume_id,))
+        sql = "SELECT image_id, jobs FROM version_readers WHERE volume_id = ?"
+        rows = await self._reader.rows(sql, (volume_id,))
         return {row[0]: row[1] for row in rows}
 
     async def drops_of_unread(self, now_us: int) -> list[DropUnreadVersions]:

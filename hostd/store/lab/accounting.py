@@ -179,12 +179,8 @@ class Accounting:
         )
         return dict(rows)
 
-    async def job_counts(self) -> list[Any]:
-        """Rows of owner, state, and how many of the jobs that are kept are so."""
-        return await self._reader.rows("SELECT owner, state, count(*) FROM jobs GROUP BY 1, 2")
-
     async def task_counts(self) -> list[Any]:
-        """The same for the tasks of open jobs."""
+        """Rows of owner, state, and how many tasks of open jobs are so."""
         return await self._reader.rows(
             "SELECT owner, each.key, sum(each.value) FROM jobs, json_each(counts) AS each"
             " WHERE ended_at_us = 0 GROUP BY 1, 2"

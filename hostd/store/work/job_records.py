@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import itertools
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -21,6 +19,8 @@ from hostd.store.reading import Reader
 from hostd.store.work.jobs import JobStatus, TaskStatus
 
 PREFIX_CHARS_MIN = 7
+HAS_ENDED = "state IN ('succeeded', 'failed', 'cancelled') AND ended_at_us != 0"
+"""This condition lets SQLite use the indexes of ``job_search.py``."""
 
 
 class JobRow(NamedTuple):
@@ -145,12 +145,13 @@ def _terms(text: str) -> JobTerms:
 
 _program = msgspec.json.Decoder(JobProgram).decode
 _layers = msgspec.json.Decoder(tuple[ImageId, ...]).decode
-_OUTLINE = ", ".join(
+OUTLINE = ", ".join(
     (*JobRow._fields[:7], "'{}'", "'[]'", "dependency", *JobStatus.__struct_fields__)
 )
 
 
-def _job(row: Sequence[Any]) -> JobRow:
+def job_of(row: Sequence[Any]) -> JobRow:
+    """Return the job whose row has all columns of the table, or those of ``OUTLINE``."""
     changing: tuple[Any, ...] = (
         *row[10:12],
         *map(bool, row[12:15]),
@@ -167,6 +168,8 @@ def _json(values: Collection[object]) -> str:
 
 _AMONG = "IN (SELECT value FROM json_each(?))"
 _IS_OF_DELETED_JOB = is_deferred("job", "job_attempts.job_id")
+_LATEST_FIRST = "ORDER BY ended_at_us DESC, number DESC"
+_OWN_ENDED = f"jobs INDEXED BY jobs_by_name_owner_and_state WHERE owner = ?2 AND {HAS_ENDED}"
 _FOLLOWS_RERUN = """number > 1 AND EXISTS (
     SELECT 1 FROM job_actions act JOIN job_attempts earlier USING (job_id)
     WHERE act.job_id = job_attempts.job_id AND act.position IN (-1, job_attempts.position)
@@ -207,32 +210,6 @@ class JobRecords:
         found = await self._jobs("number <= ? ORDER BY number DESC LIMIT 1", number)
         return next(iter(found), None)
 
-    async def for_slurm(
-        self,
-        *,
-        ids: Collection[str],
-        owners: Collection[str],
-        names: Collection[str],
-        since_us: int,
-    ) -> list[JobRow]:
-        """Those that match all lists that are not empty, and are open or have ended since a time.
-
-        By their numbers, and without their scripts and variables.
-        """
-        terms = {
-            "id": ids,
-            "owner": owners,
-            "coalesce(json_extract(program, '$.slurm.wishes.name'), name)": names,
-        }
-        given = {f" AND {term} {_AMONG}": _json(texts) for term, texts in terms.items() if texts}
-        columns = _OUTLINE.replace("'{}'", "json_remove(program, '$.slurm.wishes.launch', '$.env')")
-        rows = await self._reader.rows(
-            f"SELECT {columns} FROM jobs"  # noqa: S608
-            f" WHERE (ended_at_us = 0 OR ended_at_us >= ?){''.join(given)}",
-            (since_us, *given.values()),
-        )
-        return sorted(map(_job, rows), key=lambda row: row.number)
-
     async def by_ids(self, ids: Collection[str]) -> list[JobRow]:
         """Those of the jobs that exist, in no particular order."""
         return await self._jobs(f"id {_AMONG}", _json(ids)) if ids else []
@@ -253,13 +230,13 @@ class JobRecords:
             " 'workspace', coalesce(json_extract(program, '$.workspace'), ''),"
             " 'env', json_object('PATH', coalesce(json_extract(program, '$.env.PATH'), '')))"
         )
-        columns = _OUTLINE.replace("'[]'", "layers").replace("'{}'", program)
+        columns = OUTLINE.replace("'[]'", "layers").replace("'{}'", program)
         rows = await self._reader.rows(
             f"SELECT {columns} FROM jobs WHERE ended_at_us = 0 AND number > ?"  # noqa: S608
             " ORDER BY number LIMIT ?",
             (number, limit),
         )
-        return [_job(row) for row in rows]
+        return [job_of(row) for row in rows]
 
     async def search_open(self, *, owner: str, text: str, limit: int) -> list[JobRow]:
         """Return the latest open jobs of an owner, or of all, with a text in name, owner or id."""
@@ -288,70 +265,53 @@ class JobRecords:
 
     async def named(self, name: str, owner: str | None = None, *, limit: int) -> list[JobRow]:
         """Return the open jobs of a name, or else the ended ones, with the latest first."""
-        sql = (
-            "name = ? AND owner = coalesce(?, owner) AND ended_at_us {} 0"
-            " ORDER BY ended_at_us DESC, number DESC LIMIT ?"
-        )
-        found = await self._jobs(sql.format("="), name, owner, limit)
-        return found or await self._jobs(sql.format(">"), name, owner, limit)
+        is_open = "jobs WHERE owner = coalesce(?2, owner) AND ended_at_us = 0"
+        for jobs in (is_open, "jobs WHERE ended_at_us > 0" if owner is None else _OWN_ENDED):
+            latest = f"SELECT number FROM {jobs} AND name = ?1 {_LATEST_FIRST} LIMIT ?3"  # noqa: S608
+            if found := await self._jobs(
+                f"number IN ({latest}) {_LATEST_FIRST}", name, owner, limit
+            ):
+                return found
+        return []
 
-    async def ended(
-        self, *, owner: str | None, name: str | None, text: str, state: str, limit: int
-    ) -> tuple[list[JobRow], int]:
-        """Ended jobs, the latest first, and how many match. ``text`` is part of name or owner."""
-        terms: dict[str, object] = {"owner = ?": owner, "name = ?": name}
-        terms["instr(lower(name || ' ' || owner || ' ' || id), ?)"] = text.lower() or None
-        terms["state = ?"] = state or None
-        given = {term: value for term, value in terms.items() if value is not None}
-        where = " AND ".join(["ended_at_us > 0", *given])
-        count = await self._reader.rows(f"SELECT count(*) FROM jobs WHERE {where}", given.values())  # noqa: S608
-        found = await self._jobs(
-            f"{where} ORDER BY ended_at_us DESC LIMIT ?", *given.values(), limit
-        )
-        return found, count[0][0]
-
-    async def ended_outlines(self, owner: str) -> list[JobRow]:
-        """Return all ended jobs of an owner, without their programs and layers."""
-        sql = f"SELECT {_OUTLINE} FROM jobs WHERE owner = ? AND ended_at_us > 0"  # noqa: S608
-        rows = await self._reader.rows(sql, (owner,))
-        return await asyncio.to_thread(lambda: [_job(row) for row in rows])
-
-    async def latest(
-        self, *, has_ended: bool, states: Collection[str], text: str, before_us: int, limit: int
+    async def ended_outlines(
+        self, owner: str, *, states: Collection[str], before_us: int, after: int, limit: int
     ) -> list[JobRow]:
-        """The open or ended jobs that came last before a time. ``text`` is part of the name."""
-        where = (
-            f"state = ? AND +ended_at_us {'>' if has_ended else '='} 0"
-            " AND instr(lower(name), ?) AND submitted_at_us < ? ORDER BY number DESC LIMIT ?"
+        """Return an owner's next jobs after a number that have ended before a time.
+
+        They lack their programs and layers. Without ``states``, any state matches.
+        """
+        rows = await self._reader.rows(
+            f"SELECT {OUTLINE} FROM jobs INDEXED BY jobs_by_owner WHERE owner = ? AND number > ?"  # noqa: S608
+            f" AND ended_at_us BETWEEN 1 AND ? AND (? OR state {_AMONG}) ORDER BY number LIMIT ?",
+            (owner, after, before_us, not states, _json(states), limit),
         )
-        # State by state, so that an index gives the order.
-        found = [await self._jobs(where, each, text.lower(), before_us, limit) for each in states]
-        return sorted(itertools.chain(*found), key=lambda row: -row.number)[:limit]
+        return [job_of(row) for row in rows]
 
     async def with_files(self, owner: str, *, limit: int) -> list[JobRow]:
         """Return an owner's latest jobs that have saved files. A program has only its places."""
         program = "json_remove(program, '$.command', '$.env', '$.each', '$.slurm')"
         rows = await self._reader.rows(
-            f"SELECT {_OUTLINE.replace(repr('{}'), program)} FROM jobs WHERE owner = ? AND ("  # noqa: S608
+            f"SELECT {OUTLINE.replace(repr('{}'), program)} FROM jobs WHERE owner = ? AND ("  # noqa: S608
             " EXISTS (SELECT 1 FROM job_tasks WHERE job_id = jobs.id AND files != '')"
             " OR id IN (SELECT job_id FROM job_rank_files UNION SELECT job_id FROM live_volumes))"
             " ORDER BY number DESC LIMIT ?",
             (owner, limit),
         )
-        return [_job(row) for row in rows]
+        return [job_of(row) for row in rows]
 
     async def meant_by_names(self, owner: str, names: Collection[str]) -> set[str]:
         """Return the id of the first job that ``named`` gives for each of an owner's names."""
-        first = (
-            "SELECT id FROM jobs INDEXED BY jobs_by_name WHERE name = value AND owner = ?1"
-            " AND ended_at_us {} 0 ORDER BY ended_at_us DESC, number DESC LIMIT 1"
+        first = ", ".join(
+            f"(SELECT id FROM {jobs} AND name = value {_LATEST_FIRST} LIMIT 1)"  # noqa: S608
+            for jobs in ("jobs WHERE +owner = ?2 AND ended_at_us = 0", _OWN_ENDED)
         )
-        sql = f"SELECT coalesce(({first.format('=')}), ({first.format('>')})) FROM json_each(?2)"  # noqa: S608
-        return {row[0] for row in await self._reader.rows(sql, (owner, _json(names)))}
+        sql = f"SELECT coalesce({first}) FROM json_each(?1)"  # noqa: S608
+        return {row[0] for row in await self._reader.rows(sql, (_json(names), owner))}
 
     async def last_end_us(self, owner: str) -> int:
         """Return when a job of an owner has last ended, or 0."""
-        sql = "SELECT max(ended_at_us) FROM jobs WHERE owner = ?"
+        sql = "SELECT max(last_end_us) FROM ended_jobs_by_owner WHERE owner = ?"
         return (await self._reader.rows(sql, (owner,)))[0][0] or 0
 
     async def count_ended_before(self, at_us: int) -> int:
@@ -362,6 +322,11 @@ class JobRecords:
     async def tasks(self, job_ids: Collection[str]) -> list[TaskRow]:
         """The rows of these jobs' tasks, by position."""
         return await self._tasks(f"job_id {_AMONG} ORDER BY job_id, position", _json(job_ids))
+
+    async def tasks_from(self, job_id: str, position: int, *, limit: int) -> list[TaskRow]:
+        """Return the next rows of one job's tasks, from a position on."""
+        where = "job_id = ? AND position >= ? ORDER BY position LIMIT ?"
+        return await self._tasks(where, job_id, position, limit)
 
     async def task(self, job_id: str, position: int) -> TaskRow | None:
         """One task; None: it has not started."""
@@ -409,8 +374,8 @@ class JobRecords:
 
     async def last_ended(self, limit: int) -> list[JobAttemptRow]:
         """Of the attempts of jobs that have ended, those that began last."""
-        where = "ended_at_us > 0 AND job_id != container_id ORDER BY container_id DESC LIMIT ?"
-        return await self._attempts(where, limit)
+        where = "container_id GLOB 'ct-*' AND ended_at_us > 0 AND job_id != container_id"
+        return await self._attempts(f"{where} ORDER BY container_id DESC LIMIT ?", limit)
 
     async def attempts(
         self, job_id: str, position: int | None = None, *, limit: int = 200
@@ -426,13 +391,12 @@ class JobRecords:
         )
         return sorted(found, key=lambda each: (each.position, each.number, each.rank))
 
-    async def last_attempts(self, job_ids: Collection[str]) -> list[JobAttemptRow]:
-        """Of each task of these jobs; of a gang, all ranks."""
-        return await self._attempts(
-            f"job_id {_AMONG} AND number = (SELECT attempts FROM job_tasks AS task"  # noqa: S608
-            " WHERE (task.job_id, task.position) = (job_attempts.job_id, job_attempts.position))",
-            _json(job_ids),
-        )
+    async def last_attempts(self, tasks: Collection[TaskRow]) -> list[JobAttemptRow]:
+        """Return the last attempt of each of these tasks; of a gang, all ranks."""
+        keys = [(each.job_id, each.position, each.status.attempts) for each in tasks]
+        fields = ", ".join(f"json_extract(value, '$[{place}]')" for place in range(3))
+        where = f"(job_id, position, number) IN (SELECT {fields} FROM json_each(?))"  # noqa: S608
+        return await self._attempts(where, _json(keys))
 
     async def unsettled(self) -> list[JobAttemptRow]:
         """The attempts that run, and those whose end the leader has not dealt with."""
@@ -451,14 +415,6 @@ class JobRecords:
         """The attempts whose end the leader has not dealt with."""
         return await self._attempts("NOT is_settled AND ended_at_us > 0")
 
-    async def last_serial(self) -> int:
-        """Of the newest attempt, in the order in which they were made; 0: there is none."""
-        return (await self._reader.rows("SELECT max(rowid) FROM job_attempts"))[0][0] or 0
-
-    async def attempts_after(self, serial: int, *, until: int) -> list[JobAttemptRow]:
-        """Those that were made between two values of ``last_serial``."""
-        return await self._attempts("rowid > ? AND rowid <= ?", serial, until)
-
     async def open_on(self, host_id: str) -> list[JobAttemptRow]:
         """The attempts that a host shall run."""
         own = "json_extract(terms, '$.of_tasks.' || position || '.time_s')"
@@ -470,11 +426,11 @@ class JobRecords:
     async def has_lost_on(self, host_id: str) -> bool:
         """Return whether an attempt was given up on a host, which may still have its files."""
         sql = "SELECT 1 FROM job_attempts WHERE host_id = ? AND outcome = 'lost'"
-        return bool(await self._reader.rows(f"{sql} ORDER BY rowid DESC LIMIT 1", (host_id,)))
+        return bool(await self._reader.rows(f"{sql} LIMIT 1", (host_id,)))
 
     async def _jobs(self, where: str, *parameters: object) -> list[JobRow]:
         rows = await self._reader.rows(f"SELECT * FROM jobs WHERE {where}", parameters)  # noqa: S608
-        return [_job(row) for row in rows]
+        return [job_of(row) for row in rows]
 
     async def _tasks(self, where: str, *parameters: object) -> list[TaskRow]:
         rows = await self._reader.rows(f"SELECT * FROM job_tasks WHERE {where}", parameters)  # noqa: S608

@@ -37,6 +37,29 @@ CREATE TRIGGER job_writes_volume AFTER INSERT ON volume_versions WHEN new.writer
     WHERE container_id = new.writer AND volume_id = new.volume_id AND NOT is_written;
 END;
 
+CREATE TABLE version_readers (        -- how many jobs have read each image of a volume
+    volume_id  TEXT NOT NULL,
+    image_id   TEXT NOT NULL,
+    jobs       INTEGER NOT NULL,
+    PRIMARY KEY (volume_id, image_id)
+) STRICT, WITHOUT ROWID;
+CREATE TRIGGER reader_is_counted AFTER INSERT ON job_volumes WHEN NOT EXISTS (
+    SELECT 1 FROM job_volumes WHERE rowid != new.rowid
+    AND (job_id, volume_id, image_id) = (new.job_id, new.volume_id, new.image_id)
+) BEGIN
+    INSERT INTO version_readers VALUES (new.volume_id, new.image_id, 1)
+    ON CONFLICT DO UPDATE SET jobs = jobs + 1;
+END;
+CREATE TRIGGER deleted_reader_is_not_counted AFTER DELETE ON job_volumes WHEN NOT EXISTS (
+    SELECT 1 FROM job_volumes
+    WHERE (job_id, volume_id, image_id) = (old.job_id, old.volume_id, old.image_id)
+) BEGIN
+    UPDATE version_readers SET jobs = jobs - 1
+    WHERE (volume_id, image_id) = (old.volume_id, old.image_id);
+    DELETE FROM version_readers
+    WHERE (volume_id, image_id, jobs) = (old.volume_id, old.image_id, 0);
+END;
+
 CREATE TABLE replay_volumes (         -- the copies of versions that replays have mounted
     volume_id  TEXT PRIMARY KEY,      -- the copy
     job_id     TEXT NOT NULL,         -- the replay
@@ -62,7 +85,7 @@ IS_STORED = """(
     OR EXISTS (SELECT 1 FROM retired_versions r JOIN objects o ON o.id = r.volume_id
                WHERE (r.volume_id, r.image_id) = (job_volumes.volume_id, job_volumes.image_id)
                AND r.why_released = '')
-    OR EXISTS (SELECT 1 FROM job_volumes k WHERE k.is_kept
+    OR EXISTS (SELECT 1 FROM job_volumes k INDEXED BY job_volumes_kept WHERE k.is_kept
                AND (k.volume_id, k.image_id) = (job_volumes.volume_id, job_volumes.image_id))
 )"""
 """SQL for whether the content of a row of ``job_volumes`` is still there."""

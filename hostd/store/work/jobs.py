@@ -58,10 +58,8 @@ CREATE TABLE jobs (
     counts           TEXT NOT NULL          -- JSON; its tasks by state
 ) STRICT;
 CREATE INDEX jobs_by_end ON jobs (ended_at_us);
-CREATE INDEX jobs_ended ON jobs (number) WHERE ended_at_us > 0;
-CREATE INDEX jobs_by_state ON jobs (state, number);
 CREATE INDEX jobs_by_name ON jobs (name, ended_at_us);
-CREATE INDEX jobs_by_owner ON jobs (owner, ended_at_us);
+CREATE INDEX jobs_by_owner ON jobs (owner);
 
 CREATE TABLE job_tasks (                    -- those that have started or were cancelled singly
     job_id       TEXT NOT NULL,
@@ -111,6 +109,7 @@ CREATE TABLE job_attempts (
 ) STRICT;
 CREATE INDEX job_attempts_of_task ON job_attempts (job_id, position, number);
 CREATE INDEX job_attempts_unsettled ON job_attempts (host_id) WHERE NOT is_settled;
+CREATE INDEX job_attempts_lost ON job_attempts (host_id) WHERE outcome = 'lost';
 
 CREATE TABLE job_notices (                  -- events that their owners have not been told yet
     number    INTEGER PRIMARY KEY AUTOINCREMENT,

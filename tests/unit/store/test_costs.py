@@ -7,37 +7,11 @@ import sqlite3
 
 import pytest
 
-from hostd.store import History, schema
+from hostd.store import History
 from hostd.store.dicts import Dicts
-from hostd.store.work.job_records import JobRecords
-from tests.support.databases import in_memory
+from tests.support.counted_reads import Counting, state
 
 SIZES = (200, 10_000)
-
-
-class Counting:
-    """A ``Reader`` that counts the steps of its queries."""
-
-    def __init__(self, db: sqlite3.Connection) -> None:
-        self.db, self.steps = db, 0
-
-    def run(self, sql, parameters):
-        self.db.set_progress_handler(self._step, 1)
-        rows = self.db.execute(sql, tuple(parameters)).fetchall()
-        self.db.set_progress_handler(None, 1)
-        return rows
-
-    async def rows(self, sql, parameters=()):
-        return self.run(sql, parameters)
-
-    def _step(self) -> None:
-        self.steps += 1
-
-
-def state() -> sqlite3.Connection:
-    db = in_memory(isolation_level=None)
-    schema.migrate(db, identity="me")
-    return db
 
 
 def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
@@ -53,19 +27,6 @@ def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
         steps.append(reader.steps)
         assert asyncio.run(Dicts(reader).length("di-3")) == 0
     assert steps[0] == steps[1]
-
-
-def test_jobs_of_a_state_are_read_in_the_order_of_an_index():
-    db, plans = state(), []
-
-    class Explaining:
-        async def rows(self, sql, parameters):
-            plans.extend(row[3] for row in db.execute(f"EXPLAIN QUERY PLAN {sql}", parameters))
-            return []
-
-    wanted = {"states": ["failed"], "text": "", "before_us": 9, "limit": 5}
-    asyncio.run(JobRecords(Explaining()).latest(has_ended=True, **wanted))
-    assert plans == ["SEARCH jobs USING INDEX jobs_by_state (state=?)"]
 
 
 @pytest.mark.parametrize("app_id", [None, "ap-1"])

@@ -84,7 +84,7 @@ class JobKind(KeepsNoFiles):
             return await self._listed(rows)
         rows = await records.search_open(owner=owner, text=text, limit=limit)
         if query.with_ended:
-            ended, _ = await records.ended(
+            ended, _ = await self.store.job_search.ended(
                 owner=owner or None, name=None, text=text, state="", limit=limit
             )
             rows += ended
