@@ -147,7 +147,7 @@ screenshots: $(READY) ## Pictures of the web UI in docs/ui, from a real host
 client-types: $(READY) ## Generate the client's types in hostd/sdk/api from the routes
 	$(PYTHON) -m scripts.client_types
 
-reference: $(READY) ## Generate the lists of commands, routes, settings, errors and signatures in docs/reference
+reference: $(READY) ## Generate the lists of commands, routes, settings, errors, limits and signatures in docs/reference
 	$(PYTHON) -m scripts.reference
 
 fmt: $(READY) ## Format the code

@@ -13,9 +13,10 @@ from typing import Any, NoReturn
 import cbor2
 import msgspec
 
-from hostd.api.bodies.sizes import UNCHECKED_BYTES, VALUES_MAX, check_counts
+from hostd.api.bodies.sizes import UNCHECKED_BYTES, check_counts
 from hostd.errors import InvalidError
 from hostd.model import JSONResult, Schema
+from hostd.shared.limits import BODY_VALUES_MAX
 
 MEDIA = "application/cbor"
 _REFUSED_TAGS = (4, 5, 25, 29, 30, 35, 36)
@@ -41,7 +42,7 @@ def as_json(data: bytes) -> bytes:
 def _count(data: bytes) -> tuple[int, int]:
     """Count all items, and the arrays, maps and tags, by their heads (RFC 8949, 3)."""
     at = values = containers = 0
-    while at < len(data) and values <= VALUES_MAX:
+    while at < len(data) and values <= BODY_VALUES_MAX:
         major, short = divmod(data[at], 32)
         width = 1 << (short - 24) if 24 <= short < 28 else 0
         at += 1 + width

@@ -69,7 +69,7 @@ def _expected(error: BaseException) -> Error:
     if isinstance(error, msgspec.ValidationError | msgspec.DecodeError):
         return invalid_request(error)
     if isinstance(error, web.HTTPRequestEntityTooLarge):
-        return PayloadTooLargeError("the request body is larger than this route accepts")
+        return PayloadTooLargeError(f"the request body is too large for this route: {error.text}")
     if isinstance(error, OverflowError):
         return InvalidError(f"a number of the request is out of range: {error}")
     if isinstance(error, web.RequestPayloadError):

@@ -31,8 +31,6 @@ Rule = Callable[..., Awaitable[None]]
 Detour = Callable[..., Awaitable[web.StreamResponse | None]]
 """Takes its parts and the request; returns another host's answer, or None if this one answers."""
 
-JSON_BODY_BYTES_MAX = 64 * 2**20
-"""A recipe may list every file of a large build context."""
 INTEGER_MAX = 2**63 - 1
 """Of SQLite."""
 SEARCHED_BYTES_MAX = 2**16
@@ -244,6 +242,8 @@ async def decode_body[R: Record](request: web.Request, body: bytes, record: type
     try:
         if len(body) > UNCHECKED_BYTES:
             await asyncio.to_thread(check_size, body, record)
+        else:
+            check_size(body, record)
         wanted = msgspec.json.decode(body, type=record)
     except (UnicodeError, RecursionError) as error:
         raise InvalidError(f"request: this is no JSON that can be read: {error}") from None

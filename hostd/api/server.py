@@ -28,17 +28,7 @@ from hostd.api.heartbeats import send_heartbeats
 from hostd.api.links.epoch import state_epoch
 from hostd.api.links.table import LINKS, Links
 from hostd.api.problems import answer_problems
-from hostd.api.route import (
-    BODY_CHECK,
-    DECLARED,
-    ENDPOINTS,
-    JSON_BODY_BYTES_MAX,
-    Endpoint,
-    Handler,
-    Route,
-    reply,
-    route,
-)
+from hostd.api.route import BODY_CHECK, DECLARED, ENDPOINTS, Endpoint, Handler, Route, reply, route
 from hostd.api.routes import events, image_files, live, queues, status, stream
 from hostd.api.shared_views import VIEWS
 from hostd.api.transfer_reports import report_transfer
@@ -52,6 +42,7 @@ from hostd.peer.listener import Listener
 from hostd.peer.pace import FailedSignIns
 from hostd.peer.people import PeopleTLS
 from hostd.proxy import BEGUN
+from hostd.shared.limits import JSON_BODY_BYTES_MAX
 
 SHUTDOWN_TIMEOUT_S = 2.0
 GROUP = "hostd"

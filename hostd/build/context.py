@@ -26,11 +26,11 @@ from hostd.build.patterns import (
     matches_path,
 )
 from hostd.errors import InvalidError
+from hostd.fs.tree import too_deep
 from hostd.model import SourceFile
+from hostd.shared.limits import TREE_DEPTH_MAX
 
 PATTERN_CHARACTERS_MAX = 4096
-DEPTH_MAX = 255
-"""Directories in each other, of a context: what an image may have."""
 LINKS_MAX = 40
 """Symbolic links followed for one name, as in Linux."""
 
@@ -73,8 +73,8 @@ class Context:
             return
         if not names or file.path.startswith("/") or ".." in names or "\0" in file.path:
             raise InvalidError(f"{file.path!r} is not a path inside a build context")
-        if len(names) > DEPTH_MAX:
-            raise InvalidError(f"{file.path[:80]!r}… is more than {DEPTH_MAX} directories deep")
+        if len(names) - (file.kind != "dir") > TREE_DEPTH_MAX:
+            raise too_deep(file.path.encode(errors="replace"))
         place = self._root
         for depth, name in enumerate(names[:-1], 1):
             if name not in place.children:

@@ -18,9 +18,7 @@ from dataclasses import dataclass, field
 from hostd.build.expansion import ExpansionError, Word, end_of_word, expand, split_words
 from hostd.build.lines import Lines, LogicalLine
 from hostd.errors import DockerfileError
-
-INSTRUCTIONS_MAX = 500
-"""As many as a recipe may have steps."""
+from hostd.shared.limits import INSTRUCTIONS_MAX
 
 _FLAGS: dict[str, frozenset[str]] = {
     "FROM": frozenset({"platform"}),

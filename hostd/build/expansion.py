@@ -21,13 +21,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from hostd.build.matching import removed, replaced
+from hostd.shared.limits import EXPANDED_CHARS_MAX, EXPANSION_DEPTH_MAX
 
-EXPANDED_CHARACTERS_MAX = 64 * 1024
-"""One word may not grow beyond this: ``${A}${A}`` repeated doubles a value with each line."""
 REPLACED_CHARACTERS_MAX = 4096
 """Of a value: the time for this grows with its square."""
-NESTING_MAX = 50
-"""Depth of ``${a:-${b:-…}}``; nobody writes more than three."""
 
 _SPACE = " \t"
 _NAME = re.compile(r"\d+|[@*#?$!-]|\w+")
@@ -104,7 +101,7 @@ def expand(text: str, variables: Mapping[str, str], *, escape: str = "\\") -> st
 
     Raises:
         ExpansionError: an unclosed quote or brace, an unknown operator, a ``:?`` that speaks, or a
-            result of more than EXPANDED_CHARACTERS_MAX characters.
+            result of more than EXPANDED_CHARS_MAX characters.
     """
     return _Expansion(text, variables, escape).until(None)
 
@@ -220,9 +217,9 @@ class _Expansion:
 
     def _counted(self, value: str, start: int) -> str:
         self._grown += len(value)
-        if self._grown > EXPANDED_CHARACTERS_MAX:
+        if self._grown > EXPANDED_CHARS_MAX:
             raise ExpansionError(
-                f"expansion is longer than {EXPANDED_CHARACTERS_MAX} characters", offset=start
+                f"expansion is longer than {EXPANDED_CHARS_MAX} characters", offset=start
             )
         return value
 
@@ -245,8 +242,10 @@ class _Expansion:
         if not operator:
             return value or ""
         self._depth += 1
-        if self._depth > NESTING_MAX:
-            raise ExpansionError(f"more than {NESTING_MAX} braces in each other", offset=start)
+        if self._depth > EXPANSION_DEPTH_MAX:
+            raise ExpansionError(
+                f"more than {EXPANSION_DEPTH_MAX} braces in each other", offset=start
+            )
         if operator[0] in "#%/":
             found = self._matched(value or "", operator, start)
         else:

@@ -26,11 +26,10 @@ from hostd.errors import InvalidError
 from hostd.fs import CAS, Tree, merge_layer
 from hostd.memory import PIECE_BYTES
 from hostd.model import ImageConfig, architectures
+from hostd.shared.limits import ARCHIVE_MEMBERS_MAX
 
 HEAD_BYTES = 64 * 1024
 """Enough for the first two headers, with their extensions."""
-MEMBERS_MAX = 10_000
-"""Of an archive of images: layers, manifests and configurations."""
 _OF_IMAGES = re.compile(
     rb"(\./)?(manifest\.json|repositories|oci-layout|index\.json|blobs(/.*)?"
     rb"|[0-9a-f]{64}(\.json|\.tar|/.*)?)"
@@ -86,8 +85,8 @@ def read_images(
     archive = _Archive(architecture or architectures.own())
     reader = tar.Reader(plain)
     for number, member in enumerate(reader):
-        if number == MEMBERS_MAX:
-            raise InvalidError(f"archive of images has more than {MEMBERS_MAX} members")
+        if number == ARCHIVE_MEMBERS_MAX:
+            raise InvalidError(f"archive of images has more than {ARCHIVE_MEMBERS_MAX} members")
         archive.add(member, reader, cas)
     _drain(plain)
     _drain(source)

@@ -17,9 +17,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from hostd.errors import DockerfileError
-
-LINE_CHARACTERS_MAX = 256 * 1024
-"""Of one logical line; BuildKit has no limit, a shell's argument list ends at 128 KiB."""
+from hostd.shared.limits import INSTRUCTION_CHARS_MAX
 
 _DIRECTIVE = re.compile(r"#[ \t]*([A-Za-z][A-Za-z0-9]*)[ \t]*=[ \t]*(.+?)[ \t]*")
 _DIRECTIVES = ("escape", "syntax", "check")
@@ -112,9 +110,9 @@ class Lines:
             pieces.append((length, self._at, indent + 1))
             parts.append(kept[indent:])
             length += len(parts[-1])
-            if length > LINE_CHARACTERS_MAX:
+            if length > INSTRUCTION_CHARS_MAX:
                 raise problem(
-                    f"instruction is longer than {LINE_CHARACTERS_MAX} characters",
+                    f"instruction is longer than {INSTRUCTION_CHARS_MAX} characters",
                     line=pieces[0][1],
                     column=1,
                 )

@@ -11,6 +11,7 @@ import msgspec
 from hostd.errors import InvalidError
 from hostd.model import Healthcheck, ImageConfig
 from hostd.model.architectures import oci_name
+from hostd.shared.limits import IMAGE_LAYERS_MAX
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
@@ -21,8 +22,6 @@ DOCKER_MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 ACCEPTED = ", ".join([OCI_INDEX, OCI_MANIFEST, DOCKER_INDEX, DOCKER_MANIFEST])
 MANIFEST_BYTES_MAX = 8 << 20
 """Of manifests and configurations; registries allow 4 MiB."""
-LAYERS_MAX = 1_000
-"""Docker stops at 127."""
 
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(\w+))?")
 
@@ -113,8 +112,10 @@ def decode_manifest(data: bytes) -> Manifest:
     manifest = _decode(data, Manifest, "manifest")
     if manifest.schema_version != 2 or not (manifest.config or manifest.manifests):
         raise InvalidError("the image's manifest is of a kind that is no longer in use")
-    if len(manifest.layers) > LAYERS_MAX:
-        raise InvalidError(f"the image has {len(manifest.layers)} layers, at most {LAYERS_MAX}")
+    if len(manifest.layers) > IMAGE_LAYERS_MAX:
+        raise InvalidError(
+            f"the image has {len(manifest.layers)} layers, at most {IMAGE_LAYERS_MAX}"
+        )
     return manifest
 
 

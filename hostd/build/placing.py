@@ -24,6 +24,7 @@ from hostd.build.unpacking import unpack_stream
 from hostd.errors import InvalidError
 from hostd.fs import ImageStore, Node, Tree, directory, merge_layer, place, symlink
 from hostd.fs.image import SOURCE_MTIME_NS
+from hostd.fs.tree import check_depth
 from hostd.ids import Digest
 from hostd.memory import PIECE_BYTES
 
@@ -173,12 +174,14 @@ class _Layer:
         self.make_directories(target.rpartition(b"/")[0])
         place(self._root, target, node)
         if node.is_dir:
+            check_depth(target, node)
             self._made.add(target)
 
     def make_directories(self, path: bytes) -> None:
         """Make a path of directories, links resolved already; those that are there stay."""
         if not path or path in self._made:
             return
+        check_depth(path, directory())
         self.make_directories(path.rpartition(b"/")[0])
         existing = self._parent.lookup(path)
         if existing is not None and not existing.is_dir:

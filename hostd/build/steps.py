@@ -17,15 +17,14 @@ from hostd.build.copying import AnySource, CopyWork, RemoteSource
 from hostd.build.mounts import Mount
 from hostd.build.passwords.finding import passwords_in
 from hostd.errors import InvalidError
+from hostd.fs.tree import too_deep
 from hostd.model import Healthcheck, ImageConfig
 from hostd.model import Mount as ClusterMount
 from hostd.shared.addresses import hide_passwords
+from hostd.shared.limits import PATH_CHARS_MAX, TREE_DEPTH_MAX
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Of images that set none, as Docker has it."""
-PATH_CHARACTERS_MAX = 4096
-DEPTH_MAX = 255
-"""Directories in each other: what an index is walked with."""
 TEXT_CHARACTERS_MAX = 1_000
 """Of a step in logs and in an image's history."""
 
@@ -260,7 +259,9 @@ def clean_path(path: str) -> str:
     """
     cleaned = "/" + posixpath.normpath("/" + path).lstrip("/")
     names = cleaned.split("/")
-    is_too_long = len(path) > PATH_CHARACTERS_MAX or len(names) > DEPTH_MAX
+    if cleaned.count("/") > TREE_DEPTH_MAX + 1:  # The last name may be that of a file.
+        raise too_deep(cleaned.encode(errors="replace"))
+    is_too_long = len(path) > PATH_CHARS_MAX
     if is_too_long or "\0" in cleaned or any(len(name.encode()) > 255 for name in names):
         raise InvalidError(f"path {path[:80]!r} cannot be a path of an image")
     return cleaned

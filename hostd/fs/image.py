@@ -35,7 +35,7 @@ from hostd.fs.erofs import stream_index, write_index
 from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, BlobFiles, label_field, with_label
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
-from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
+from hostd.fs.tree import Node, Tree, blob_file, check_depth, directory, place, small_file, symlink
 from hostd.fs.versions import index_tasks
 from hostd.fs.versions.census import Census
 from hostd.fs.versions.patches import Patches, PatchStore
@@ -512,6 +512,7 @@ class ImageStore:
             if above == latest and not node.is_dir and last not in (b"", b".", b".."):
                 siblings[last] = node  # Most files lie beside the one before.
                 continue
+            check_depth(resolve(above) + last, node)
             place(root, resolve(above) + last, node)
             parent = Tree(root).lookup(resolve(above)) if last not in (b"", b".", b"..") else None
             latest, siblings = (None, {}) if parent is None else (above, parent.children)

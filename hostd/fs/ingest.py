@@ -40,7 +40,7 @@ from hostd.fs.saving.small_files import O_FILE
 from hostd.fs.saving.stat_cache import UNKNOWN, Listing
 from hostd.fs.saving.updates import GONE
 from hostd.fs.saving.walk import Scope, Walk
-from hostd.fs.tree import Node, Tree, merge_layer
+from hostd.fs.tree import Node, Tree, check_depth, merge_layer
 from hostd.ids import Digest
 
 Content = tuple[Digest | None, bytes | None, int]
@@ -57,7 +57,7 @@ def ingest_directory(path: Path, cas: CAS, *, move: bool = False, sync: bool = T
     Raises:
         StorageFullError: no space is left.
         ConflictError: a file changed meanwhile.
-        InvalidError: directories nest deeper than 256.
+        InvalidError: directories nest too deep.
     """
     with Batch(cas, move=move, sync=sync) as batch:
         return Tree(Ingester(path, batch).run())
@@ -251,9 +251,11 @@ class _WholeWalk(Walk):
         return node.replace(mtime_ns=status.st_mtime_ns, children=node.children)
 
     def _from_lower(
-        self, _path: bytes, origin: Origin, covered: Collection[bytes] = ()
+        self, path: bytes, origin: Origin, covered: Collection[bytes] = ()
     ) -> dict[bytes, Node]:
-        return self.files.lower.children(origin, covered)
+        children = self.files.lower.children(origin, covered)
+        check_depth(path, Node(mode=stat.S_IFDIR, children=children))
+        return children
 
 
 def _calm(layer: Tree, path: bytes, parent: Tree) -> None:

@@ -23,6 +23,7 @@ import msgspec
 
 from hostd.errors import InvalidError
 from hostd.ids import Digest
+from hostd.shared.limits import TREE_DEPTH_MAX
 
 SYMLINKS_MAX = 40
 """Links followed while one path is resolved, as in Linux (path_resolution(7))."""
@@ -191,6 +192,23 @@ class Tree:
                 (path + b"/" + name, node.children[name])
                 for name in sorted(node.children, reverse=True)
             )
+
+
+def check_depth(path: bytes, node: Node) -> None:
+    """Raise InvalidError if directories would nest too deep with a node at a resolved path."""
+    depth = len(split(path)) - 1
+    level = [node] if node.is_dir else []
+    while level:
+        depth += 1
+        level = [child for each in level for child in each.children.values() if child.is_dir]
+    if depth > TREE_DEPTH_MAX:
+        raise too_deep(path)
+
+
+def too_deep(path: bytes) -> InvalidError:
+    """Return the error for a path at which directories nest deeper than the limit."""
+    begin = path[:40].decode(errors="replace")
+    return InvalidError(f"directories nest deeper than {TREE_DEPTH_MAX} levels in {begin!r}…")
 
 
 def place(root: Node, path: bytes, node: Node) -> None:

@@ -19,20 +19,13 @@ from typing import Final
 
 import msgspec
 
-from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError
-from hostd.fs.tree import Node, Tree, directory, facts_of, place, split, whiteout
+from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, ResourceExhaustedError
+from hostd.fs.tree import Node, Tree, check_depth, directory, facts_of, place, split, whiteout
 from hostd.shared.file_names import has_escapes, spell, unspell
+from hostd.shared.limits import TREE_DEPTH_MAX, VOLUME_NAMES_MAX
 
 ROOT_MODE: Final = 0o777
 """Of an empty volume: containers run as any user."""
-ENTRIES_MAX: Final = 4_000_000
-"""Uploads may fill a volume with so many names. A host keeps about 200 bytes in memory for each
-blob, and the index of so many names has about a gigabyte."""
-FILE_BYTES_MAX: Final = 4 << 40
-"""An uploaded file must be one object in a backup's bucket, where S3 allows 5 TiB."""
-VOLUME_BYTES_MAX: Final = 10 << 40
-"""Uploads may fill a volume with so many bytes. Its manifest lists the chunks of big files, which
-takes up to 22 MiB for each TiB, and must stay below ``image.MANIFEST_BYTES_MAX``."""
 
 
 def empty_volume() -> Tree:
@@ -241,6 +234,7 @@ def with_files(
             continue
         if there is not None:
             _check_replaceable(path, there, node, force=force)
+        check_depth(inside, node)
         _check_way(tree, inside)
         place(layer, inside, node)
         parent = tree.resolve(above)
@@ -294,6 +288,8 @@ def with_tree(
         if not (names := base + split(_given(path))):
             _check_replaceable("/", tree.root, node, force=force)
             continue
+        if len(names) > TREE_DEPTH_MAX:
+            check_depth(b"/".join(names), node)
         name = names.pop()
         if names != latest:
             latest, (old_names, new_names) = names, _contents_at(tree, layer, names, now_ns)
@@ -371,18 +367,30 @@ def without(tree: Tree, path: str, *, recursive: bool) -> Node:
 
 
 def with_copies(
-    tree: Tree, sources: Sequence[str], target: str, *, recursive: bool, now_ns: int
+    tree: Tree,
+    sources: Sequence[str],
+    target: str,
+    *,
+    recursive: bool,
+    now_ns: int,
+    entries: int = 0,
 ) -> Node:
     """The layer with copies of these files, in the way of ``cp``: into a directory, or as a name.
+
+    Args:
+        entries: the number of names that the tree has.
 
     Raises:
         NotFoundError: a source is not there, or several go to what is no directory.
         InvalidError: a path goes up; or a source is a directory, and ``recursive`` is not set.
+        ResourceExhaustedError: the volume would have too many names.
     """
     there = tree.lookup(tree.resolve(_given(target)))
     is_into = target.endswith("/") or (there is not None and there.is_dir)
     if len(sources) > 1 and not is_into:
         raise NotFoundError(f"volume has no directory {target!r} to copy into", path=target)
+    names = (name for source in sources for name in Tree(find(tree, source)).walk())
+    check_names_fit(entries, sum(1 for _ in itertools.islice(names, VOLUME_NAMES_MAX + 1)))
     copies = []
     for source in sources:
         node = find(tree, source)
@@ -391,6 +399,16 @@ def with_copies(
         name = os.path.basename(source.rstrip("/"))
         copies.append((os.path.join(target, name) if is_into else target, _copy(node)))
     return with_files(tree, copies, force=True, now_ns=now_ns)
+
+
+def check_names_fit(entries: int, added: int) -> None:
+    """Raise ResourceExhaustedError unless a volume with so many names has room for more."""
+    if entries + added > VOLUME_NAMES_MAX:
+        raise ResourceExhaustedError(
+            f"the volume has {entries:,} files and directories, and uploads and copies may fill it"
+            f" with {VOLUME_NAMES_MAX:,} at most",
+            hint="pack small files into archives, or divide them among several volumes",
+        )
 
 
 def _copy(node: Node) -> Node:

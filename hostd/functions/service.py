@@ -48,7 +48,6 @@ from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId, made_at_us
 from hostd.log import get_logger
 from hostd.model import (
     INPUTS_OUTSTANDING_MAX,
-    PAYLOAD_BYTES_MAX,
     AppInfo,
     AutoscalerUpdate,
     CallInfo,
@@ -63,6 +62,7 @@ from hostd.model import (
 from hostd.model.problems import AppProblem
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timers
+from hostd.shared.limits import PAYLOAD_BYTES_MAX
 from hostd.store import History
 
 if TYPE_CHECKING:

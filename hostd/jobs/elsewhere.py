@@ -14,10 +14,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from hostd.fs.saving.walk import DEPTH_MAX, Scope
+from hostd.fs.saving.walk import Scope
 from hostd.jobs.input_changes import KEPT_AT
 from hostd.jobs.not_results import CACHES_AND_LOGINS
 from hostd.jobs.saved_state import SavedPaths
+from hostd.shared.limits import TREE_DEPTH_MAX
 
 TEMPORARY: Final = ("/tmp", "/var/tmp", "/run")
 SHARED_MEMORY_COPY: Final = "/run/dev-shm"
@@ -166,7 +167,7 @@ class JobScope(Scope):
         selected = super().select(directory, names)
         if self._own.contains(directory) or not self.contains(directory):
             return selected
-        if directory.count(b"/") >= DEPTH_MAX:  # Deeper directories would fail the whole save.
+        if directory.count(b"/") >= TREE_DEPTH_MAX:  # Deeper directories would make the job fail.
             return []
         on_the_way = set(self._own.select(directory, selected))
         parts = _ENVIRONMENT_PARTS.intersection(selected)

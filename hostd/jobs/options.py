@@ -12,10 +12,9 @@ from typing import Literal, NamedTuple, get_args
 
 from hostd.errors import InvalidError
 from hostd.model.jobs import JobSignal
+from hostd.shared.limits import ARRAY_TASKS_MAX, DEPENDENCIES_MAX
 from hostd.shared.units import MINUTE, parse_duration, round_up
 
-TASKS_MAX = 100_000
-CONDITIONS_MAX = 128
 SIGNAL_BEFORE_S, SIGNAL_BEFORE_S_MAX = 60.0, 9_999_999
 DELAY_MINUTES_MAX = 999_999
 Kind = Literal["after", "afterany", "afterok", "afternotok", "aftercorr", "singleton"]
@@ -58,8 +57,8 @@ def parse_array(text: str) -> Array:
     if any(step == 0 for *_, step in bounds) or (has_limit and int(limit) == 0):
         raise _bad_array(f"{given}: a step, and the number after %, is at least 1")
     ranges = [range(first, last + 1, step) for first, last, step in bounds]
-    if (count := sum(map(len, ranges))) > TASKS_MAX:
-        raise _bad_array(f"{given}: that is {count:,} tasks, at most {TASKS_MAX:,} may be")
+    if (count := sum(map(len, ranges))) > ARRAY_TASKS_MAX:
+        raise _bad_array(f"{given}: that is {count:,} tasks, at most {ARRAY_TASKS_MAX:,} may be")
     indexes = ranges[0] if len(ranges) == 1 else sorted({n for each in ranges for n in each})
     return Array(indexes, int(limit) if has_limit else len(indexes))
 
@@ -122,9 +121,9 @@ def parse_dependency(text: str) -> Dependency:
                 hint=f"the kinds are {', '.join(KINDS[:-1])}; afterok:ID:ID waits for both",
             )
         conditions += [_condition(kind, ref, given) for ref in refs] or [Condition(kind)]
-    if len(conditions) > CONDITIONS_MAX:
+    if len(conditions) > DEPENDENCIES_MAX:
         raise _bad_dependency(
-            f"{given}: it names more than {CONDITIONS_MAX} jobs; make them an array"
+            f"{given}: it names more than {DEPENDENCIES_MAX} jobs; make them an array"
         )
     return Dependency(tuple(conditions), "?" in text)
 

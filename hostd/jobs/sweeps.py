@@ -17,9 +17,9 @@ from hostd.jobs.options import parse_array
 from hostd.jobs.replaced_values import values_in
 from hostd.jobs.resuming import line_position
 from hostd.model.jobs import JobProgram, Sweep, TaskProgram
+from hostd.shared.limits import SWEEP_CHARS_MAX
 
 VARIABLE_PREFIX = "HOSTD_EACH_"
-CHARS_MAX = 500_000
 _PLACEHOLDER = r"(?<!\$)\{([^{}'\"\\]+)\}"
 _PLAIN = re.compile(r"[\w.+/:@%-]+", re.ASCII)
 _READ_AGAIN = re.compile(r"[`]|\$[('\[]|\(\(|<<|\b(?:eval|ssh)\b|sh\s+-\w*c")
@@ -91,8 +91,10 @@ def array_of(sweep: Sweep, array: str) -> str:
         if len(alike) > 1:
             raise _invalid(f"--each: {' and '.join(alike)} would both be ${variable_of(name)}")
     text = " ".join(value for row in sweep.rows for value in row)
-    if "\0" in text or len(text) > CHARS_MAX:
-        raise _invalid(f"the values of --each have a NUL, or more than {CHARS_MAX:,} characters")
+    if "\0" in text or len(text) > SWEEP_CHARS_MAX:
+        raise _invalid(
+            f"the values of --each have a NUL, or more than {SWEEP_CHARS_MAX:,} characters"
+        )
     last = len(sweep.rows) - 1
     if not array.partition("%")[0].strip():
         return f"0-{last}{array}"

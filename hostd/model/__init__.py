@@ -36,7 +36,6 @@ from hostd.model.apps import (
 from hostd.model.artifacts import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
 from hostd.model.base import (
     INPUTS_OUTSTANDING_MAX,
-    PAYLOAD_BYTES_MAX,
     PROTOCOL_VERSION,
     AbsolutePath,
     DigestText,
@@ -251,7 +250,6 @@ __all__ = [
     "UpgradePlan",
     "GPU",
     "INPUTS_OUTSTANDING_MAX",
-    "PAYLOAD_BYTES_MAX",
     "PHASES",
     "PROTOCOL_VERSION",
     "ROLES",

@@ -11,11 +11,12 @@ from hostd.ids import AppId, Digest, FunctionId, ImageId
 from hostd.model.base import CallbackURL, DigestText, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudName, Regions
 from hostd.model.files import SourceFile
-from hostd.model.gangs import NODES_MAX, Gang, needs_of
+from hostd.model.gangs import Gang, needs_of
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import HostMount, Mount
 from hostd.model.schedules import Schedule
 from hostd.model.signatures import Signature
+from hostd.shared.limits import ATTACHED_MAX, NODES_MAX
 
 
 class Retries(Record, frozen=True, kw_only=True):
@@ -149,9 +150,9 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     restrict_access: bool = False
     """Its code cannot use the API: no nested calls, no named objects."""
     env: EnvMap = {}
-    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=ATTACHED_MAX)] = []
     """Volumes and directories of the host."""
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
     """Ids, or variables that POST /api/v1/secrets/seal encrypted; later ones win, ``env`` last."""
     schedule: Schedule | None = None
     """When it runs by itself, in deployed apps."""

@@ -12,8 +12,6 @@ PROTOCOL_VERSION = 1
 # Limits that several sides must agree on.
 INPUTS_OUTSTANDING_MAX = 1_000
 """Inputs of one call that may be sent and not yet answered (Modal's figure)."""
-PAYLOAD_BYTES_MAX = 256 * 2**20
-"""One argument or result in pickled form: what fits comfortably in every process on its way."""
 
 DigestText = Annotated[str, Meta(pattern=r"^(blake3|sha256):[0-9a-f]{64}$")]
 Name = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$")]

@@ -14,6 +14,7 @@ from hostd.model.files import SourceFile
 from hostd.model.hosts import LabelMap
 from hostd.model.jobs import TIME_S_MAX
 from hostd.model.objects import Mount
+from hostd.shared.limits import ATTACHED_MAX
 
 
 class ContainerInfo(Reply, frozen=True, kw_only=True):
@@ -108,8 +109,8 @@ class ShellRequest(Record, frozen=True, kw_only=True):
     """Where the command begins in the workspace."""
     args: list[str] = msgspec.field(default_factory=lambda: ["/bin/sh"])
     env: EnvMap = {}
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
-    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=ATTACHED_MAX)] = []
     environment: Name = "main"
     """As which it assumes the roles of buckets."""
     source: list[SourceFile] = []

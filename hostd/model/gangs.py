@@ -9,7 +9,6 @@ from msgspec import Struct
 
 from hostd.ids import ContainerId, HostId
 
-NODES_MAX = 250
 MASTER_PORT = 29_500
 """PyTorch's default."""
 HOST_PORTS = range(20_000, 29_000)

@@ -10,11 +10,11 @@ from msgspec import Meta
 from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import FileTimes, SourceFile
-from hostd.model.gangs import NODES_MAX
 from hostd.model.objects import Mount
 from hostd.model.pins import Pins
 from hostd.model.projects import ProjectReport, SetUpProject
 from hostd.model.sharing import Grant
+from hostd.shared.limits import ATTACHED_MAX, NODES_MAX
 
 
 class From(Record, frozen=True, kw_only=True, tag_field="op", tag="from"):
@@ -32,11 +32,11 @@ class CommandStep(Record, frozen=True, kw_only=True):
     """Do not use the cache for this step and those after it."""
     env: EnvMap = {}
     """For this step only; a part of its key."""
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
     """As in FunctionSpec, for this step only; their values are in no key and no layer."""
     secret_env: EnvMap = {}
     """The same from the request's own ``secrets``: name of a variable, and id there."""
-    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=ATTACHED_MAX)] = []
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     """Both as in FunctionSpec, and a part of its key; what the volumes hold is not."""
     environment: Name = "main"

@@ -9,6 +9,7 @@ from msgspec import Meta
 from hostd.model.base import EnvMap, Record, Reply
 from hostd.model.jobs import GitState, ImageOptions, JobInput, JobState
 from hostd.model.sharing import Grant
+from hostd.shared.limits import ATTACHED_MAX
 
 
 class VolumeRead(Reply, frozen=True, kw_only=True):
@@ -121,7 +122,7 @@ class JobReplay(Record, frozen=True, kw_only=True):
     """Of the new job. The client chooses it, so that it may repeat a request."""
     env: EnvMap = {}
     """Is added to the job's variables."""
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
     """Are added to the job's secrets, and stand in for those that the caller may not use."""
 
 

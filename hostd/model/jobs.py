@@ -16,7 +16,7 @@ from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
-from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork, needs_of
+from hostd.model.gangs import GangEnd, GangNetwork, needs_of
 from hostd.model.hosts import LabelMap
 from hostd.model.job_builds import JobRecipe
 from hostd.model.job_causes import FailureCause
@@ -25,6 +25,7 @@ from hostd.model.objects import Mount, VolumeMount
 from hostd.model.schedules import Schedule
 from hostd.model.sharing import Access
 from hostd.model.slurm import SlurmJob, SlurmWishes
+from hostd.shared.limits import ATTACHED_MAX, NODES_MAX, SWEEP_NAMES_MAX, SWEEP_TASKS_MAX
 
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 TIME_S, TIME_S_MAX = 86_400.0, 100 * 365 * 86_400.0
@@ -105,9 +106,10 @@ class Sweep(Record, frozen=True, kw_only=True):
     """The values of an array's tasks. Task N has row N, with one value for each name."""
 
     names: Annotated[
-        list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(min_length=1, max_length=100)
+        list[Annotated[str, Meta(min_length=1, max_length=100)]],
+        Meta(min_length=1, max_length=SWEEP_NAMES_MAX),
     ]
-    rows: Annotated[list[list[_Short]], Meta(min_length=1, max_length=10_000)]
+    rows: Annotated[list[list[_Short]], Meta(min_length=1, max_length=SWEEP_TASKS_MAX)]
 
 
 class ImageOptions(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -159,8 +161,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     directory: AbsolutePath = "/root"
     """Its working directory. What changes there is kept."""
     env: EnvMap = {}
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
-    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=ATTACHED_MAX)] = []
     cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
     """None: it counts as one core."""
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None

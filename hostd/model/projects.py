@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, UnsetType
 from hostd.model.base import AbsolutePath, EnvMap, Record, Reply
 from hostd.model.files import FileTimes, SourceFile
 from hostd.model.pins import Pins
+from hostd.shared.limits import ATTACHED_MAX
 
 _Version = Annotated[str, Meta(pattern=r"^[0-9]{1,3}\.[0-9]{1,3}$")]
 
@@ -78,7 +79,7 @@ class SetUpProject(Record, frozen=True, kw_only=True, tag_field="op", tag="proje
     """As in ``Copy``. A look-up sends an empty one if its files would come with times."""
     git_tag: str = ""
     """The version for build backends that ask git. It is not a part of the key."""
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
     """The step gets their variables. The log hides the values, and the layer may not have them."""
     secret_env: EnvMap = {}
     """The same from the request's own ``secrets``, as in ``CommandStep``."""

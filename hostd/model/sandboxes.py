@@ -10,6 +10,7 @@ from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudName, Regions
 from hostd.model.objects import Mount
+from hostd.shared.limits import ATTACHED_MAX
 
 CIDR = Annotated[str, Meta(pattern=r"^[0-9.]{7,15}(/[0-9]{1,2})?$")]
 Port = Annotated[int, Meta(ge=1, le=65_535)]
@@ -33,8 +34,8 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     name: Name | None = None
     tags: Annotated[Tags, Meta(max_length=32)] = {}
     env: EnvMap = {}
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
-    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=ATTACHED_MAX)] = []
     """Both as in FunctionSpec."""
     workdir: AbsolutePath | None = None
     tty: bool = False
@@ -199,7 +200,7 @@ class ProcessRequest(Record, frozen=True, kw_only=True):
     id: Annotated[str, Meta(pattern=r"^pr-[0-9a-z]{26}$", max_length=29)] | None = None
     """A request that comes again with the same id gets the first one's command."""
     env: EnvMap = {}
-    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    secrets: Annotated[list[str], Meta(max_length=ATTACHED_MAX)] = []
     """As in FunctionSpec; ``env`` wins."""
     workdir: AbsolutePath | None = None
     timeout_s: Annotated[float, Meta(gt=0, le=7 * 86_400)] | None = None

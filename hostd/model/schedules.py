@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hostd.model.base import Record, Reply
+from hostd.shared.limits import CRON_CHARS_MAX
 
 RunState = Literal[
     "waiting", "running", "succeeded", "failed", "cancelled", "skipped", "missed", "unknown"
@@ -20,7 +21,7 @@ PARALLEL_MAX = 256
 class Schedule(Record, frozen=True, kw_only=True):
     """When a function of a deployed app runs by itself: by a cron expression or every so often."""
 
-    cron: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
+    cron: Annotated[str, Meta(min_length=1, max_length=CRON_CHARS_MAX)] | None = None
     """Five fields, as in Debian's cron; None: by the period."""
     timezone: Annotated[str, Meta(min_length=1, max_length=64)] = "UTC"
     """Of the cron expression; a name of the IANA database."""

@@ -11,6 +11,7 @@ from hostd.model.base import AbsolutePath, Name, Record, Reply
 from hostd.model.hosts import LabelMap
 from hostd.model.job_files import JobFile
 from hostd.model.objects import Mount, VolumeMount
+from hostd.shared.limits import ATTACHED_MAX
 
 JOBS_VOLUME = "jobs"
 JOBS_MOUNT = VolumeMount(path="/jobs", volume_id=JOBS_VOLUME, read_only=True)
@@ -18,8 +19,6 @@ JOBS_MOUNT = VolumeMount(path="/jobs", volume_id=JOBS_VOLUME, read_only=True)
 CONTAINER_PREFIX, GPU_RUN_PREFIX = "ct-w", "ct-wg"
 """The prefixes for the ids of a workspace's containers, and of commands that borrow GPUs in one."""
 IDLE_DEFAULT_S = 4 * 3_600.0
-ATTACHED_MAX = 100
-"""A workspace has at most so many mounts, and so many secrets."""
 UNDO_US = 86_400 * 1_000_000
 """A deleted workspace can be restored for this long."""
 

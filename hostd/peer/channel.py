@@ -23,7 +23,7 @@ import msgspec
 
 from hostd.errors import ConnectionError, Error, InternalError, PayloadTooLargeError, from_problem
 from hostd.errors import to_problem as problem_of
-from hostd.model import PAYLOAD_BYTES_MAX
+from hostd.shared.limits import PAYLOAD_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -9,6 +9,7 @@ from hostd.sdk.arguments import checked, checked_class, refusing
 from hostd.sdk.marks import NOTES, check_plain, own_notes
 from hostd.sdk.options import flag, whole_number
 from hostd.sdk.twin import both
+from hostd.shared.limits import NODES_MAX
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,8 +19,6 @@ if TYPE_CHECKING:
     from hostd.sdk.client import Client
 
     F = TypeVar("F")
-
-NODES_MAX = 250
 
 
 @checked

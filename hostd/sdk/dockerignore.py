@@ -18,11 +18,11 @@ from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.text_files import read_text
 from hostd.sdk.transfer import globs
+from hostd.shared.limits import IGNORE_PATTERNS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-PATTERNS_MAX = 10_000
 PATTERN_LENGTH_MAX = 4096
 
 
@@ -31,8 +31,10 @@ class FilePatternMatcher:
     """Tells whether a relative path is left out; ``~matcher`` keeps exactly those instead."""
 
     def __init__(self, *patterns: str) -> None:
-        if len(patterns) > PATTERNS_MAX:
-            raise InvalidError(f"{len(patterns)} ignore patterns, the limit is {PATTERNS_MAX}")
+        if len(patterns) > IGNORE_PATTERNS_MAX:
+            raise InvalidError(
+                f"{len(patterns)} ignore patterns, the limit is {IGNORE_PATTERNS_MAX}"
+            )
         self.patterns = list(patterns)
         self._rules = [rule for rule in map(_rule, patterns) if rule is not None]
         self._inverted = False

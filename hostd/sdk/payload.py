@@ -31,6 +31,7 @@ from hostd.runner.missing import UNKNOWN, other_version_of, package_of
 from hostd.sdk.entry_module import script_name
 from hostd.sdk.reference import ByValue, named_in_main, resolve, resolve_raw
 from hostd.sdk.remote_traceback import with_frames
+from hostd.shared.limits import PAYLOAD_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -43,8 +44,6 @@ if TYPE_CHECKING:
 
 PROTOCOL = 5
 """Python 3.8 and later."""
-PAYLOAD_BYTES_MAX = 256 * 2**20
-"""The same figure as in hostd/model, which needs msgspec; a test compares them."""
 
 
 def pack_input(

@@ -24,6 +24,7 @@ from hostd.sdk.platform.files import upload_mode
 from hostd.sdk.text_files import read_text
 from hostd.sdk.transfer.outer_links import announce_found, announce_path
 from hostd.sdk.transfer.walk import Found, walk
+from hostd.shared.limits import SOURCE_FILES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -31,9 +32,6 @@ if TYPE_CHECKING:
 
     from hostd.sdk.function import Function
     from hostd.sdk.image import Ignore
-
-FILES_MAX = 100_000
-"""Of one directory; the API takes no more digests in one request."""
 
 
 class Entry(NamedTuple):
@@ -252,9 +250,9 @@ def _walk(
     found = []
     for entry in _entries(folder, prefix, ignored, follow=follow, names=names):
         found.append(entry)
-        if len(found) > FILES_MAX:
+        if len(found) > SOURCE_FILES_MAX:
             raise InvalidError(
-                f"directory {folder} has more than {FILES_MAX} files",
+                f"directory {folder} has more than {SOURCE_FILES_MAX} files",
                 hint="leave some out with ignore=[...]",
             )
     return found

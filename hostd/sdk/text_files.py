@@ -6,22 +6,28 @@ import sys
 
 from hostd.errors import InvalidError
 from hostd.runner.text_decoding import decode
+from hostd.shared.limits import TEXT_FILE_BYTES_MAX
 
 
 def read_text(path: str) -> str:
     """The text of a file, with LF at the ends of its lines.
 
     Raises:
-        InvalidError: it cannot be read, or is no text.
+        InvalidError: it cannot be read, is too large, or is no text.
     """
-    return with_lf(decode(read_bytes(path), path))
+    data = read_bytes(path, TEXT_FILE_BYTES_MAX + 1)
+    if len(data) > TEXT_FILE_BYTES_MAX:
+        raise InvalidError(
+            f"{path} is over the limit of {TEXT_FILE_BYTES_MAX >> 20} MiB for a text"
+        )
+    return with_lf(decode(data, path))
 
 
-def read_bytes(path: str) -> bytes:
-    """The content of a file; InvalidError."""
+def read_bytes(path: str, size: int = -1) -> bytes:
+    """The content of a file, or its first ``size`` bytes; InvalidError."""
     try:
         with open(path, "rb") as file:
-            return file.read()
+            return file.read(size)
     except OSError as error:
         raise InvalidError(f"{path} cannot be read: {error.strerror}") from None
 

@@ -23,6 +23,7 @@ from hostd.sdk.transfer.volume_tree import VolumeTree
 from hostd.sdk.units import is_utf8
 from hostd.sdk.upload import Contents
 from hostd.shared.file_names import spell
+from hostd.shared.limits import VOLUME_NAMES_MAX
 from hostd.shared.terminal_text import plain
 
 if TYPE_CHECKING:
@@ -37,8 +38,6 @@ if TYPE_CHECKING:
 
 STEP_FILES = 50_000
 """Of one request; more files appear in several steps."""
-ENTRIES_MAX = 4_000_000
-"""Uploads may fill a volume with so many names, as in ``hostd/fs/volumes.py``."""
 
 
 @checked_class
@@ -200,9 +199,9 @@ def put_file(
 def _all_entries(top: str) -> Iterator[Entry]:
     """Yield what a large directory holds, and refuse it if no volume has so many names."""
     for number, entry in enumerate(VolumeTree(top, str, files_only=False).entries()):
-        if number == ENTRIES_MAX:
+        if number == VOLUME_NAMES_MAX:
             raise ResourceExhaustedError(
-                f"{plain(top)} has more than {ENTRIES_MAX:,} files, which is the limit of a volume",
+                f"{plain(top)} has more than {VOLUME_NAMES_MAX:,} files, which is the limit of a volume",
                 hint="pack small files into archives, or divide them among several volumes",
             )
         yield entry

@@ -7,6 +7,7 @@ import re
 import signal
 import time
 
+from hostd.shared.limits import ARRAY_TASKS_MAX
 from hostd.shared.terminal_text import plain
 from hostd.shared.units import memory_text
 from hostd.slurm import SCRIPT, VERSION, CommandError, job_list, warn
@@ -45,7 +46,6 @@ clusters M NAMES | has no effect: there is one cluster
 """,
 )
 CHANGES = {"hold": "hold", "uhold": "hold", "release": "release", "requeue": "requeue"}
-TASKS_MAX = 100_000
 _UPDATES = ("timelimit", "starttime", "eligibletime", "minmemorynode")
 _LABELS = ("jobname", "name", "comment")
 """Scripts set these in passing, and must not fail for it."""
@@ -192,7 +192,7 @@ def _config() -> list[str]:
     values = {
         "ClusterName": "hostd",
         "KillWait": "30 sec",
-        "MaxArraySize": TASKS_MAX + 1,
+        "MaxArraySize": ARRAY_TASKS_MAX + 1,
         "MinJobAge": f"{RECENT_S} sec",
         "SLURM_VERSION": VERSION,
     }

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from scripts.reference import commands, errors, routes, settings, signatures
+from scripts.reference import commands, errors, limits, routes, settings, signatures
 
 FOLDER = Path(__file__).resolve().parents[2] / "docs/reference"
 _REGION = re.compile(r"(?ms)^<!-- generated: ([\w ]+) -->$.*?^<!-- end -->$")
@@ -19,6 +19,7 @@ def generate() -> dict[Path, str]:
         "api.md": routes.lists(),
         "configuration.md": settings.lists(),
         "errors.md": errors.lists(),
+        "limits.md": limits.lists(),
         "sdk-signatures.md": signatures.lists(),
     }
     return {FOLDER / name: filled(FOLDER / name, lists) for name, lists in lists_of_pages.items()}

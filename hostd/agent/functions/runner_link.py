@@ -26,10 +26,11 @@ from hostd.agent.functions.runner_frames import Frame, FrameDecoder, ProtocolVio
 from hostd.agent.functions.shared_memory import Mailbox, SharedMemory
 from hostd.clock import Clock
 from hostd.errors import PayloadTooLargeError, ResourceExhaustedError, to_problem
-from hostd.model import PAYLOAD_BYTES_MAX, HeldInput, InputTimings, OutputStatus, RunnerInput
+from hostd.model import HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
 from hostd.runner.shared import is_reference
 from hostd.runtime.logs.mask import Mask
+from hostd.shared.limits import PAYLOAD_BYTES_MAX
 
 GATHERED_BYTES_MAX = 4_096
 INPUTS_MAX = wire.CANCEL_SLOTS

@@ -29,10 +29,10 @@ from pathlib import Path
 
 from hostd.errors import InvalidError
 from hostd.log import get_logger
-from hostd.model import PAYLOAD_BYTES_MAX
 from hostd.runner.shared import MESSAGE, is_reference
 from hostd.runner.wire import MEMORY_MAGIC, REFERENCE
 from hostd.runtime import syscalls
+from hostd.shared.limits import PAYLOAD_BYTES_MAX
 
 log = get_logger(__name__)
 

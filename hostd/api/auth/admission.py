@@ -39,13 +39,13 @@ from hostd.peer import Cluster
 from hostd.peer.listener import welcome
 from hostd.peer.pace import PENALTY_S, FailedSignIns
 from hostd.runtime.accounts import name_of_uid
+from hostd.shared.limits import PUBLIC_BODY_BYTES_MAX
 from hostd.store import Store
 
 FORWARDED = "Hostd-Identity"
 """Who asked the host that passes a request on; believed from hostd itself alone."""
 IDEMPOTENCY_KEY = "Idempotency-Key"
 """The same in all attempts of one request."""
-PUBLIC_BODY_BYTES_MAX = 16 * 1024
 _CALLER = web.RequestKey("caller", str)
 _IDENTITY = web.RequestKey("identity", Identity)
 _WARNING = web.RequestKey("warning", str)

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.image_access import check_images_in
-from hostd.api.bodies.lengths import PATH_MAX, check_lengths
+from hostd.api.bodies.lengths import check_lengths
 from hostd.api.bodies.patterns import (
     check_line_breaks,
     digests_in,
@@ -17,6 +17,7 @@ from hostd.api.bodies.patterns import (
 )
 from hostd.api.bodies.sizes import UNCHECKED_BYTES
 from hostd.model import MissingRequest, Record
+from hostd.shared.limits import PATH_CHARS_MAX
 from hostd.store import Store
 
 
@@ -27,7 +28,7 @@ async def check_body(
     is_large = len(body) > UNCHECKED_BYTES
     if is_large:
         await asyncio.to_thread(check_lengths, wanted)
-    elif len(body) > PATH_MAX:
+    elif len(body) > PATH_CHARS_MAX:
         check_lengths(wanted)
     if may_have_final_line_break(body):
         check_line_breaks(wanted, await store.objects.names_with_line_break())

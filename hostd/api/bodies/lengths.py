@@ -14,12 +14,8 @@ import msgspec
 
 from hostd.api.bodies.patterns import texts_in
 from hostd.errors import InvalidError
+from hostd.shared.limits import BODY_DIRECTORIES_MAX, PATH_CHARS_MAX, TEXT_CHARS_MAX
 
-PATH_MAX = 4_096
-"""Linux takes no longer path."""
-TEXT_MAX = 2**20
-DIRECTORIES_MAX = 400_000
-"""The paths of one request may lead through so many different directories."""
 _PATHS = frozenset(
     ("path", "paths", "sub_path", "target", "directory", "workdir", "file", "key_prefix", "names")
 )
@@ -33,7 +29,7 @@ def check_lengths(record: msgspec.Struct) -> None:
     for field, kind, texts in texts_in(record):
         if field in _CONTENT:
             continue
-        limit = kind.max_length or (PATH_MAX if field in _PATHS else TEXT_MAX)
+        limit = kind.max_length or (PATH_CHARS_MAX if field in _PATHS else TEXT_CHARS_MAX)
         longest = max(texts, key=len, default="")
         if len(longest) > limit:
             raise InvalidError(
@@ -44,17 +40,17 @@ def check_lengths(record: msgspec.Struct) -> None:
             paths += texts
     if _has_too_many_directories(paths):
         raise InvalidError(
-            f"the paths of the request lead through more than {DIRECTORIES_MAX:,} directories",
+            f"the paths of the request lead through more than {BODY_DIRECTORIES_MAX:,} directories",
             hint="send fewer files in one request",
         )
 
 
 def _has_too_many_directories(paths: Sequence[str]) -> bool:
-    if sum(path.count("/") for path in paths) <= DIRECTORIES_MAX:
+    if sum(path.count("/") for path in paths) <= BODY_DIRECTORIES_MAX:
         return False
     # In sorted order, a path's new directories are those that its predecessor does not have.
     count = 0
     for before, path in pairwise(["", *sorted({e.rpartition("/")[0] + "/" for e in paths})]):
         pairs = zip(before.split("/")[:-1], path.split("/")[:-1], strict=False)
         count += path.count("/") - len(list(takewhile(bool, starmap(eq, pairs))))
-    return count > DIRECTORIES_MAX
+    return count > BODY_DIRECTORIES_MAX

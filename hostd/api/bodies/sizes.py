@@ -8,28 +8,30 @@ These bounds are generous, and the decoder applies the exact ones afterwards.
 from __future__ import annotations
 
 from functools import cache
+from itertools import accumulate
 from typing import Any
 
 import msgspec
 from msgspec import inspect
 
 from hostd.errors import InvalidError
+from hostd.shared.limits import BODY_DEPTH_MAX, BODY_LISTS_MAX, BODY_VALUES_MAX
 
 UNCHECKED_BYTES = 256 * 1024
 """Decoding a document of this size costs a few megabytes at worst."""
-VALUES_MAX = 5_000_000
-"""Keys count too. The largest body holds about so many if it lists the files of a directory."""
-ITEMS_MAX = 1_000_000
-"""Bounds a list or map whose type names no limit, and the number of all lists and maps."""
 _CHUNK_BYTES = 1 << 16
 _ESCAPED_CHARACTER_BYTES = 12
-_NO_PUNCTUATION = bytes(set(range(256)).difference(b'",:[{'))
+_NO_PUNCTUATION = bytes(set(range(256)).difference(b'",:[]{}'))
+_DEPTH_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _HINT = "send less in one request; large content belongs in a volume"
 
 
 def check_size(data: bytes | memoryview, record: Any) -> None:
     """Raise InvalidError if a document is certainly too large for a type. Blocks if it is large."""
     if len(data) <= UNCHECKED_BYTES:
+        text = bytes(data)
+        if text.count(b"[") + text.count(b"{") > BODY_DEPTH_MAX:
+            _count(memoryview(data))
         return
     kind = type_info(record)
     values, containers = _count(memoryview(data))
@@ -39,12 +41,14 @@ def check_size(data: bytes | memoryview, record: Any) -> None:
     check_counts(values, containers, _most_values(kind))
 
 
-def check_counts(values: int, containers: int, values_max: int = VALUES_MAX) -> None:
+def check_counts(values: int, containers: int, values_max: int = BODY_VALUES_MAX) -> None:
     """Raise InvalidError for a document with too many values, or too many lists and maps."""
     if values > values_max:
         raise InvalidError(f"the request has more than {values_max:,} keys and values", hint=_HINT)
-    if containers > ITEMS_MAX:
-        raise InvalidError(f"the request has more than {ITEMS_MAX:,} lists and maps", hint=_HINT)
+    if containers > BODY_LISTS_MAX:
+        raise InvalidError(
+            f"the request has more than {BODY_LISTS_MAX:,} lists and maps", hint=_HINT
+        )
 
 
 @cache
@@ -62,7 +66,7 @@ def _check_fields(data: bytes | memoryview, kind: inspect.StructType, values: in
         if isinstance(field.type, inspect.StrType):
             is_long = length is not None and len(part) > _ESCAPED_CHARACTER_BYTES * length + 2
         else:
-            is_long = 1 < most < min(values, VALUES_MAX) and _count(memoryview(part))[0] > most
+            is_long = 1 < most < min(values, BODY_VALUES_MAX) and _count(memoryview(part))[0] > most
         if is_long:
             demand = f"must have a length of at most {length:,}" if length else "is too large"
             raise InvalidError(f"{field.encode_name} {demand}", hint=_HINT)
@@ -83,21 +87,27 @@ def _most_values(kind: inspect.Type, outer: tuple[type, ...] = ()) -> int:
         case inspect.UnionType():
             most = max(_most_values(each, outer) for each in kind.types)
         case inspect.CollectionType():
-            most = 1 + (kind.max_length or ITEMS_MAX) * _most_values(kind.item_type, outer)
+            most = 1 + (kind.max_length or BODY_LISTS_MAX) * _most_values(kind.item_type, outer)
         case inspect.DictType():
-            most = 1 + (kind.max_length or ITEMS_MAX) * (1 + _most_values(kind.value_type, outer))
+            most = 1 + (kind.max_length or BODY_LISTS_MAX) * (
+                1 + _most_values(kind.value_type, outer)
+            )
         case inspect.TupleType():
             most = 2 + sum(_most_values(each, outer) for each in kind.item_types)
         case inspect.StructType() | inspect.AnyType() | inspect.CustomType() | inspect.RawType():
-            most = VALUES_MAX
+            most = BODY_VALUES_MAX
         case _:
             most = 1
-    return min(most, VALUES_MAX)
+    return min(most, BODY_VALUES_MAX)
 
 
 def _count(data: memoryview) -> tuple[int, int]:
-    """Return about how many keys and values a document has, and how many lists and maps."""
-    separators = containers = 0
+    """Return about how many keys and values a document has, and how many lists and maps.
+
+    Raises:
+        InvalidError: those nest too deep.
+    """
+    separators = containers = depth = 0
     is_in_text, escape = False, b""
     for start in range(0, len(data), _CHUNK_BYTES):
         chunk = escape + data[start : start + _CHUNK_BYTES]
@@ -110,4 +120,9 @@ def _count(data: memoryview) -> tuple[int, int]:
         is_in_text ^= len(pieces) % 2 == 0
         separators += outside.count(b",") + outside.count(b":")
         containers += outside.count(b"[") + outside.count(b"{")
+        steps = memoryview(outside.translate(_DEPTH_STEPS, b",:")).cast("b")
+        depths = list(accumulate(steps, initial=depth))
+        depth = depths[-1]
+        if max(depths) > BODY_DEPTH_MAX:
+            raise InvalidError(f"the request nests lists and maps deeper than {BODY_DEPTH_MAX}")
     return 1 + separators + containers, containers

@@ -61,7 +61,6 @@ from hostd.functions.credit import Flow, cost_of
 from hostd.functions.durable import DurableCalls
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import (
-    PAYLOAD_BYTES_MAX,
     Attach,
     CallDone,
     CallOpen,
@@ -81,6 +80,7 @@ from hostd.model import (
     StreamError,
 )
 from hostd.model.stream import WINDOW_BYTES_MIN, Blocking, CancelAfter, Taken, Window
+from hostd.shared.limits import PAYLOAD_BYTES_MAX
 from hostd.store import Store
 
 MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20

@@ -53,6 +53,7 @@ from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import AllocationRequest, volume_ids_of
+from hostd.shared.limits import PROGRAM_CHARS_MAX
 from hostd.shared.units import memory_text, spell_limit
 from hostd.store import Store
 from hostd.store.files.live_volumes import Place
@@ -64,8 +65,6 @@ from hostd.store.work.jobs import AddJob, JobStatus
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""
 CANCELLED_AT_ONCE = 500
-PROGRAM_BYTES_MAX = 1_000_000
-"""Of command and variables together; Linux takes little more."""
 
 
 @dataclass(frozen=True)
@@ -570,8 +569,11 @@ def check_program(command: Sequence[str], env: Mapping[str, str]) -> None:
     texts = [*command, *env, *env.values()]
     if any("\0" in text for text in texts) or not command[0]:
         raise InvalidError("the command is empty, or it or a variable has a NUL character")
-    if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
-        raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+    if sum(map(len, texts)) > PROGRAM_CHARS_MAX:
+        raise InvalidError(
+            f"the command and variables have more than {PROGRAM_CHARS_MAX:,} characters",
+            hint="use a file",
+        )
 
 
 def check_arguments(program: JobProgram) -> None:

@@ -18,10 +18,9 @@ from hostd.errors import (
 )
 from hostd.ids import new_id
 from hostd.model import SecretPut
+from hostd.shared.limits import SECRET_BYTES_MAX
 from hostd.store import Sealer, SecretRow, Store, WriteSecret
 
-VALUES_BYTES_MAX = 128 * 1024
-"""Of one secret: what the kernel passes to a program in one variable (MAX_ARG_STRLEN)."""
 TRIES = 5
 """Of an update that others overtake."""
 
@@ -29,9 +28,9 @@ TRIES = 5
 def checked(env: dict[str, str]) -> dict[str, str]:
     """The variables of one secret; PayloadTooLargeError when they are too many bytes."""
     size = sum(len(key) + len(value.encode()) for key, value in env.items())
-    if size > VALUES_BYTES_MAX:
+    if size > SECRET_BYTES_MAX:
         raise PayloadTooLargeError(
-            f"secret is {size} bytes, at most {VALUES_BYTES_MAX} are allowed",
+            f"secret is {size} bytes, at most {SECRET_BYTES_MAX} are allowed",
             hint="put files into a volume",
         )
     return env

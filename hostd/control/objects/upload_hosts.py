@@ -20,10 +20,10 @@ from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.errors import ConnectionError, Error, ResourceExhaustedError, StorageFullError
 from hostd.fs import CAS
 from hostd.fs.cas import SMALL_BYTES
-from hostd.fs.volumes import ENTRIES_MAX, FILE_BYTES_MAX, VOLUME_BYTES_MAX
 from hostd.ids import HostId
 from hostd.model.files import UploadLimits
 from hostd.peer import Cluster, Peers
+from hostd.shared.limits import FILE_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_NAMES_MAX
 from hostd.shared.units import spell_memory
 from hostd.store import EMPTIED
 
@@ -90,7 +90,7 @@ class UploadHosts:
             file_bytes=FILE_BYTES_MAX,
             disk_bytes=max(each.total_bytes for each in rooms),
             volume_bytes=VOLUME_BYTES_MAX,
-            volume_entries=ENTRIES_MAX,
+            volume_entries=VOLUME_NAMES_MAX,
             free_bytes=None if peer.bucket_owns or peer.bucket_counts else free_bytes,
         )
 

@@ -18,14 +18,7 @@ from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedErr
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.cas import removing_files
 from hostd.fs.image import Described, SourceEntry
-from hostd.fs.volumes import (
-    ENTRIES_MAX,
-    VOLUME_BYTES_MAX,
-    with_copies,
-    with_files,
-    with_tree,
-    without,
-)
+from hostd.fs.volumes import check_names_fit, with_copies, with_files, with_tree, without
 from hostd.ids import ImageId
 from hostd.linux import libc
 from hostd.model import (
@@ -43,6 +36,7 @@ from hostd.runtime.volumes.live.requests import Request
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.runtime.volumes.writers.commit_waits import CommitWaits
 from hostd.shared.file_names import unspell
+from hostd.shared.limits import VOLUME_BYTES_MAX
 from hostd.store import ObjectRow, Store, VersionRow
 from hostd.store.files import served_weights
 from hostd.store.files.conflicts import DropConflicts
@@ -114,12 +108,7 @@ class Volumes:
     ) -> int:
         """Put uploaded files into a volume; the number of the new version."""
         latest = await self.store.volumes.latest(volume_id)
-        if latest is not None and latest.entries + len(wanted.files) > ENTRIES_MAX:
-            raise ResourceExhaustedError(
-                f"the volume has {latest.entries:,} files and directories, and uploads may fill it"
-                f" with {ENTRIES_MAX:,} at most",
-                hint="pack small files into archives, or divide them among several volumes",
-            )
+        check_names_fit(latest.entries if latest else 0, len(wanted.files))
         now_ns = self.clock.wall_us() * 1000
         tree = wanted.tree
         make = functools.partial(self._nodes, times_ns=tree.times_ns if tree else repeat(now_ns))
@@ -164,8 +153,10 @@ class Volumes:
     @repeatable
     async def copy(self, request_id: str, volume_id: str, wanted: VolumeCopy, *, user: str) -> int:
         """Copy files inside a volume; the number of the new version."""
+        latest = await self.store.volumes.latest(volume_id)
         edit = functools.partial(
             with_copies,
+            entries=latest.entries if latest else 0,
             sources=wanted.sources,
             target=wanted.target,
             recursive=wanted.recursive,

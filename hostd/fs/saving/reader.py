@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
 from typing import Final
 
-from hostd.errors import StorageFullError
+from hostd.errors import Error
 from hostd.fs import mounting
 from hostd.fs.cas import CAS
 from hostd.fs.saving.batch_room import BatchRoom
@@ -29,7 +29,7 @@ from hostd.fs.saving.source_sync import SourceSync
 from hostd.fs.saving.stat_cache import Listing, with_changes
 from hostd.fs.saving.updates import postpone_deletions
 from hostd.fs.saving.walk import Changes, Scope, Walk
-from hostd.fs.tree import Node, Tree
+from hostd.fs.tree import Node, Tree, too_deep
 from hostd.ids import Digest
 
 WATCH_FROM: Final = 200
@@ -70,10 +70,12 @@ class ChangeReader:
         self.changing: Collection[bytes] = ()
         """The last reading has got no quiet copy of the files at these paths."""
         self.allows_partial = False
-        """A reading leaves out the files that do not fit. ``check_complete`` must then follow."""
+        """A reading leaves out the files that do not fit, and the directories that nest too deep.
+        ``check_complete`` must then follow."""
         self.unfit: Collection[bytes] = ()
         """The last reading has left out the files at these paths."""
-        self._shortfall: StorageFullError | None = None
+        self._shortfall: Error | None = None
+        self._deep_paths: Collection[bytes] = ()
         self.waits_for_leases = False
         """NFS clients hold leases on files that they have closed, and give them up when asked."""
         self.is_cancelled = False
@@ -145,10 +147,12 @@ class ChangeReader:
             self._unconfirmed = files.stored
             self.unfit = files.room.unfit
             self._shortfall = files.room.shortfall()
-            if files.room.unfit or not is_last_of_layer:
+            if self._shortfall is None and self._deep_paths:
+                self._shortfall = too_deep(min(self._deep_paths))
+            if files.room.unfit or self._deep_paths or not is_last_of_layer:
                 files.source_sync.finish(self._top)
-        if changes is not None and files.room.unfit:
-            self._postpone_deletions(changes, saved, files.room.unfit)
+        if changes is not None and (left_out := [*files.room.unfit, *self._deep_paths]):
+            self._postpone_deletions(changes, saved, left_out)
         return update and spare_dropped(self._top, update, saved)
 
     @property
@@ -167,7 +171,12 @@ class ChangeReader:
         return self._shortfall is None
 
     def check_complete(self) -> None:
-        """Raise StorageFullError if the last reading has left files out (``batch_room.py``)."""
+        """Raise an error if the last reading has left files out.
+
+        Raises:
+            StorageFullError: they did not fit (``batch_room.py``).
+            InvalidError: they lie too deep.
+        """
         if self._shortfall is not None:
             raise self._shortfall
 
@@ -235,12 +244,14 @@ class ChangeReader:
             watch=self._watch,
             count_names=self._count_names,
             wanted=wanted,
+            skips_deep=self.allows_partial,
         )
         changes = walk.run(os.fsencode(self._top), named)
         if files.hard_links and not wanted and (named is not None or walk.has_seen_rename):
             self._named = None  # Nothing tells which other names such a file has.
             return self._walk(files, saved, None, set(files.hard_links))
         self._open_paths, self.changing = walk.open_paths, walk.changing_paths
+        self._deep_paths = walk.deep_paths
         return changes
 
     def _count_names(self, names: int) -> None:

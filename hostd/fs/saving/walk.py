@@ -11,9 +11,8 @@ import stat
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Final, Protocol
+from typing import Protocol
 
-from hostd.errors import InvalidError
 from hostd.fs.saving.file_reader import (
     O_DIRECTORY,
     REPLACED,
@@ -28,10 +27,8 @@ from hostd.fs.saving.pooled_reading import PooledReading
 from hostd.fs.saving.stat_cache import UNKNOWN, Checked, Listing, stamp_of
 from hostd.fs.saving.stat_pass import check_in_pool
 from hostd.fs.saving.updates import GONE
-from hostd.fs.tree import Node, Tree
-
-DEPTH_MAX: Final = 256
-"""Each level of directories takes a descriptor and stack frames. Real trees have under 40."""
+from hostd.fs.tree import Node, Tree, too_deep
+from hostd.shared.limits import TREE_DEPTH_MAX
 
 Changes = tuple[Node, Listing]
 """An update of a directory, and the matching changes to its stat cache."""
@@ -132,6 +129,10 @@ class Walk:
     """If it is given, a directory on another file system counts as empty."""
     wanted: Collection[int] = ()
     """The stamps of files that are read even if they have not changed."""
+    skips_deep: bool = False
+    """Directories that nest too deep are left out, where otherwise they would fail the walk."""
+    deep_paths: set[bytes] = field(default_factory=set)
+    """The directories that were left out for their depth."""
     open_paths: set[bytes] = field(default_factory=set)
     """The files that may change without an event."""
     changing_paths: set[bytes] = field(default_factory=set)
@@ -189,8 +190,6 @@ class Walk:
         return self._node(directory, status, children, is_whole=known is None), listing
 
     def _origin(self, fd: int, path: bytes, above: Origin) -> Origin:
-        if path.count(b"/") > DEPTH_MAX:
-            raise InvalidError(f"directories nest deeper than {DEPTH_MAX}: {path[:100]!r}…")
         if not self.is_upper:
             return NO_ORIGIN
         name = path.rpartition(b"/")[2]
@@ -254,6 +253,13 @@ class Walk:
         listing: Listing,
         children: dict[bytes, Node],
     ) -> None:
+        if parent.path.count(b"/") >= TREE_DEPTH_MAX:
+            if not self.skips_deep:
+                raise too_deep(parent.path)
+            self.deep_paths.add(parent.path + b"/" + name)
+            # It is noted like an open file, so that each reading finds it until it is gone.
+            self._note(parent, name, Found(None, UNKNOWN, is_open=True), listing, children)
+            return
         try:
             fd = os.open(name, O_DIRECTORY, dir_fd=parent.fd)
         except OSError as error:
@@ -336,6 +342,8 @@ class Walk:
         self, path: bytes, origin: Origin, covered: Collection[bytes] = ()
     ) -> dict[bytes, Node]:
         """Return what a renamed directory has brought along from the lower layers."""
+        if path.count(b"/") > TREE_DEPTH_MAX:
+            raise too_deep(path)
         lower, children = self.files.lower, {}
         for name in self.scope.select(path, lower.names(origin).difference(covered)):
             node, inner = lower.node(origin.child(name)), path + b"/" + name

@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from hostd.errors import InvalidError
 from hostd.sdk.local_files import LocalCopy
 from hostd.sdk.platform.files import upload_mode
-from hostd.sdk.source import FILES_MAX, Entry
+from hostd.sdk.source import Entry
 from hostd.sdk.submission import job_ignore
 from hostd.sdk.submission.ignore_rules import IgnoreRules
 from hostd.sdk.submission.job_ignore import IGNORE_FILE
@@ -27,6 +27,7 @@ from hostd.sdk.submission.lfs_pointers import POINTER_BYTES, is_pointer, refuse_
 from hostd.sdk.transfer.outer_links import announce_found, announce_path, repository_of
 from hostd.sdk.transfer.walk import Found, lies_in, walk
 from hostd.sdk.units import is_utf8, size
+from hostd.shared.limits import SOURCE_FILES_MAX
 from hostd.shared.terminal_text import plain
 
 DIRECTORY = "/root/job"
@@ -308,10 +309,10 @@ class JobFiles(LocalCopy):
         self.times_ns[entry.remote] = status.st_mtime_ns
         if entry.kind == "file":
             self.sizes[entry.remote] = status.st_size
-        if len(self._entries) >= FILES_MAX:
+        if len(self._entries) >= SOURCE_FILES_MAX:
             tops = Counter(remote.split("/")[3] for remote in list(self._entries)[1:])
             raise InvalidError(
-                f"this directory has {FILES_MAX:,} files or more, most in"
+                f"this directory has {SOURCE_FILES_MAX:,} files or more, most in"
                 f" {plain(tops.most_common(1)[0][0])}",
                 hint=f"{_LEAVE_OUT}; data belong in a --volume or --host-dir",
             )

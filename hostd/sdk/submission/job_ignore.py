@@ -11,6 +11,7 @@ from hostd.errors import InvalidError
 from hostd.runner.text_decoding import HINT, decode, encoding_of
 from hostd.sdk.text_files import read_bytes, read_text
 from hostd.sdk.transfer import globs
+from hostd.shared.limits import IGNORE_PATTERNS_MAX
 
 IGNORE_FILE = ".hostdignore"
 NAMES = frozenset(
@@ -46,13 +47,15 @@ def read_rules(path: str, prefix: str) -> tuple[Rule, ...]:
     Raises:
         InvalidError: it cannot be read, or a pattern is malformed.
     """
-    rules = []
+    rules: list[Rule] = []
     for number, line in enumerate(read_text(path).split("\n"), 1):
         pattern = line if line.endswith("\\ ") else line.rstrip()
         keeps = pattern.startswith("!")
         pattern = pattern.removeprefix("!")
         if not pattern.strip("/") or line.startswith("#"):
             continue
+        if len(rules) == IGNORE_PATTERNS_MAX and path.endswith(IGNORE_FILE):
+            raise InvalidError(f"{path} has more than {IGNORE_PATTERNS_MAX:,} patterns")
         anywhere = "" if "/" in pattern.rstrip("/") else "**/"
         body = globs.expression(anywhere + pattern.removeprefix("./").strip("/"), globs.GIT)
         try:

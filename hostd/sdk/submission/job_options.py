@@ -20,6 +20,7 @@ from hostd.sdk.arguments import is_name
 from hostd.sdk.options import check_owned_name
 from hostd.sdk.projects.options import apt_packages, extra_names, python_version, setup_commands
 from hostd.sdk.units import is_utf8
+from hostd.shared.limits import NODES_MAX
 from hostd.shared.units import (
     DURATION_EXAMPLES,
     MIB,
@@ -34,7 +35,7 @@ from hostd.shared.units import (
 YEAR_S = 365 * 86_400
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
-PRIORITY_MAX, RETRIES_MAX, NODES_MAX = 1_000_000, 100, 250
+PRIORITY_MAX, RETRIES_MAX = 1_000_000, 100
 _CRON_NAMES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",

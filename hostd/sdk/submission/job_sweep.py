@@ -14,8 +14,8 @@ from typing import Any, Literal, NamedTuple
 from hostd.errors import InvalidError
 from hostd.sdk.text_files import read_text
 from hostd.sdk.units import is_utf8
+from hostd.shared.limits import SWEEP_NAMES_MAX, SWEEP_TASKS_MAX
 
-TASKS_MAX = 10_000
 _FORMS = "--each lr=0.1,0.01, or --each runs.csv with a header and a row for each task"
 _VALUE = re.compile(r'\s*(?:"((?:[^"]|"")*)"\s*|([^,]*))(,|\Z)')
 _NUMBER = re.compile(r"[-+]?(?:\d+[.,]?\d*|\.\d+)(?:[eE][-+]?\d+)?")
@@ -32,14 +32,20 @@ def sweep_of(texts: Sequence[str]) -> dict[str, Any]:
     """Return a Sweep record. The values of the last option change from task to task."""
     tables = [_table(text) for text in texts]
     names = [name for table in tables for name in table.names]
+    _check_names(len(names))
     for name in names:
         if names.count(name) > 1:
             raise InvalidError(f"--each names {name} twice", hint=f"--each {name}=1,2 gives both")
     count = math.prod(len(table.rows) for table in tables)
-    if count > TASKS_MAX:
-        raise InvalidError(f"--each gives {count:,} tasks, and at most {TASKS_MAX:,} may be")
+    if count > SWEEP_TASKS_MAX:
+        raise InvalidError(f"--each gives {count:,} tasks, and at most {SWEEP_TASKS_MAX:,} may be")
     combinations = itertools.product(*(table.rows for table in tables))
     return {"names": names, "rows": [list(itertools.chain(*each)) for each in combinations]}
+
+
+def _check_names(count: int) -> None:
+    if count > SWEEP_NAMES_MAX:
+        raise InvalidError(f"--each has {count:,} names, and may have {SWEEP_NAMES_MAX}")
 
 
 def row_of_units(text: str) -> str:
@@ -157,6 +163,7 @@ def _file(path: str) -> _Table:
         if re.fullmatch(r"[-+\d.,e]*\d", name) and name[0] != "e":
             raise InvalidError(f"{path}:{first}: {name} is a value, not a name", hint=_FORMS)
     named = [at for at, name in enumerate(header) if name]
+    _check_names(len(named))
     for number, cells in rows[1:]:
         has_unnamed = any(cell for at, cell in enumerate(cells) if at not in named)
         if has_unnamed or len(cells) <= named[-1] or cells == header:
@@ -177,8 +184,13 @@ def _rows(path: str) -> list[tuple[int, list[str]]]:
     delimiter = max(",;\t|", key=text.partition("\n")[0].count)
     reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
     above = skipped.count("\n")
+    stripped = ([cell.strip() for cell in row] for row in reader)
+    numbered = ((above + reader.line_num, cells) for cells in stripped if any(cells))
+    rows_max = SWEEP_TASKS_MAX + 2  # The header and a row of totals are no tasks.
     try:
-        rows = [(above + reader.line_num, [cell.strip() for cell in row]) for row in reader]
+        rows = list(itertools.islice(numbered, rows_max + 1))
     except csv.Error as error:
         raise InvalidError(f"{path}:{above + reader.line_num} is not CSV: {error}") from None
-    return [(number, cells) for number, cells in rows if any(cells)]
+    if len(rows) > rows_max:
+        raise InvalidError(f"{path} has more than {SWEEP_TASKS_MAX:,} rows, the limit of --each")
+    return rows

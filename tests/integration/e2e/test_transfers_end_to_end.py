@@ -356,9 +356,8 @@ def test_a_large_directory_comes_back_in_pages(daemon, name, tmp_path, monkeypat
 def test_a_directory_with_too_many_files_is_refused_before_anything_is_sent(
     daemon, name, tmp_path, monkeypatch
 ):
-    assert volume_upload.ENTRIES_MAX == hostd.fs.volumes.ENTRIES_MAX
     monkeypatch.setattr(volume_upload, "STEP_FILES", 2)
-    monkeypatch.setattr(volume_upload, "ENTRIES_MAX", 5)
+    monkeypatch.setattr(volume_upload, "VOLUME_NAMES_MAX", 5)
     files = {str(n): os.urandom(100) for n in range(6)}
     top, target = str(write(tmp_path / "d", files)), hostd.Volume.from_name(name)
     with pytest.raises(ResourceExhaustedError, match="more than 5 files"):

@@ -16,6 +16,7 @@ from hostd.api.server import ROUTES
 from hostd.errors import Error, InvalidError
 from hostd.model.job_files import JobFileSelection
 from hostd.sdk.client import Client
+from hostd.shared.limits import BODY_LISTS_MAX, BODY_VALUES_MAX
 from tests.state_host import TOKEN, StateHost
 
 RECORDS = sorted({each.request for each in ROUTES if each.request}, key=lambda e: e.__name__)
@@ -33,7 +34,7 @@ def ask(tmp_path_factory):
 
 @pytest.mark.parametrize("record", RECORDS)
 def test_no_record_takes_a_flood_of_maps(record):
-    body = b'{"%b":[%b{}]}' % (record.__struct_fields__[0].encode(), b"{}," * sizes.ITEMS_MAX)
+    body = b'{"%b":[%b{}]}' % (record.__struct_fields__[0].encode(), b"{}," * BODY_LISTS_MAX)
     with pytest.raises(InvalidError):
         sizes.check_size(body, record)
 
@@ -69,8 +70,8 @@ def test_punctuation_in_texts_is_not_counted_wherever_a_chunk_ends(texts, before
 
 def test_cbor_and_the_streams_headers_are_measured_too():
     with pytest.raises(InvalidError, match="lists and maps"):
-        cbor.as_json(b"\x9f" + b"\x80" * sizes.ITEMS_MAX + b"\xff")
-    header = b'{"t":"inputs","call":"c","sizes":[%b0]}' % (b"0," * sizes.VALUES_MAX)
+        cbor.as_json(b"\x9f" + b"\x80" * BODY_LISTS_MAX + b"\xff")
+    header = b'{"t":"inputs","call":"c","sizes":[%b0]}' % (b"0," * BODY_VALUES_MAX)
     with pytest.raises(InvalidError, match="keys and values"):
         split_message(len(header).to_bytes(4) + header)
 

@@ -2,14 +2,8 @@
 
 import pytest
 
-from hostd.build.expansion import (
-    EXPANDED_CHARACTERS_MAX,
-    ExpansionError,
-    expand,
-    expand_body,
-    quote,
-    split_words,
-)
+from hostd.build.expansion import ExpansionError, expand, expand_body, quote, split_words
+from hostd.shared.limits import EXPANDED_CHARS_MAX
 
 VARIABLES = {"A": "alpha", "EMPTY": "", "B_2": "beta", "PATHS": "a/b/c.tar.gz", "STARS": "*x*"}
 VARIABLES["LONG"] = "a" * 5_000
@@ -94,7 +88,7 @@ def test_errors_say_what_and_where(text, message, offset):
 
 def test_expansion_may_not_grow_without_bound():
     with pytest.raises(ExpansionError, match="longer than"):
-        expand("$A" * 10, {"A": "x" * (EXPANDED_CHARACTERS_MAX // 5)})
+        expand("$A" * 10, {"A": "x" * (EXPANDED_CHARS_MAX // 5)})
 
 
 def test_backtick_escapes_when_asked_to():

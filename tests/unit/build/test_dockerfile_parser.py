@@ -3,8 +3,8 @@
 import pytest
 
 from hostd.build.dockerfile import parse
-from hostd.build.lines import LINE_CHARACTERS_MAX
 from hostd.errors import DockerfileError
+from hostd.shared.limits import INSTRUCTION_CHARS_MAX
 
 
 def only(text):
@@ -101,7 +101,7 @@ def test_arithmetic_and_quoted_arrows_are_no_heredocs():
         ("# escape=`\n# escape=`\nRUN a", 2, 1, "stands twice", None),
         ("RUN a\nRUN \0", 2, 1, "a NUL character", None),
         ("RUN a\nRUN \ud800", 2, 1, "UTF-8 does not have", None),
-        ("RUN " + "x" * LINE_CHARACTERS_MAX, 1, 1, "longer than", None),
+        ("RUN " + "x" * INSTRUCTION_CHARS_MAX, 1, 1, "longer than", None),
         ("RUN a\n" * 501, 501, 1, "more than 500 instructions", None),
     ],
 )

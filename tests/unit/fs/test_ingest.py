@@ -13,8 +13,8 @@ from hostd.errors import InvalidError
 from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import apply_upper, ingest_directory
-from hostd.fs.saving.walk import DEPTH_MAX
 from hostd.fs.tree import Tree, differences, directory, small_file
+from hostd.shared.limits import TREE_DEPTH_MAX
 
 TIME = 1_700_000_000_123_456_789
 
@@ -117,7 +117,7 @@ def test_a_big_file_with_holes_keeps_them(cas: CAS, source: Path):
 
 def test_a_directory_that_nests_too_deep_is_refused(cas: CAS, source: Path):
     here = os.open(source, os.O_RDONLY)
-    for _ in range(DEPTH_MAX + 2):
+    for _ in range(TREE_DEPTH_MAX + 2):
         os.mkdir("d", dir_fd=here)
         below = os.open("d", os.O_RDONLY, dir_fd=here)
         os.close(here)

@@ -146,7 +146,7 @@ def test_missing_directories_and_too_many_files_are_refused(
         source.one_file(str(tmp_path), "/x")
     for number in range(4):
         (tmp_path / str(number)).write_text("")
-    monkeypatch.setattr(source, "FILES_MAX", 3)
+    monkeypatch.setattr(source, "SOURCE_FILES_MAX", 3)
     with pytest.raises(exception.InvalidError, match="more than 3 files"):
         source.directory(str(tmp_path), "/x", ())
 

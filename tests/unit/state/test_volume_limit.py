@@ -9,7 +9,7 @@ from tests.unit.state.test_deleted_volumes import put
 
 
 def test_a_full_volume_keeps_its_files_and_takes_more_after_a_removal(host, monkeypatch):
-    monkeypatch.setattr("hostd.control.objects.volumes.ENTRIES_MAX", 3)
+    monkeypatch.setattr("hostd.fs.volumes.VOLUME_NAMES_MAX", 3)
     volume, taken = hostd.Volume.from_name(new_id("vo"), create_if_missing=True), []
     with pytest.raises(ResourceExhaustedError, match="may fill it with 3 at most") as refusal:
         for name in "abcde":

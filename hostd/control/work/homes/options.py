@@ -9,7 +9,8 @@ from hostd.control.access import things
 from hostd.errors import InvalidError, NotFoundError
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
 from hostd.model.sharing import Access
-from hostd.model.workspaces import ATTACHED_MAX, WorkspaceRequest, WorkspaceUpdate
+from hostd.model.workspaces import WorkspaceRequest, WorkspaceUpdate
+from hostd.shared.limits import ATTACHED_MAX
 from hostd.store import ObjectRow, Store
 from hostd.store.access import rule
 from hostd.store.files.workspaces import WorkspaceRow
