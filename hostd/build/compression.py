@@ -9,17 +9,17 @@ from __future__ import annotations
 import bz2
 import lzma
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, Protocol
 
 from isal import isal_zlib
 
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
+from hostd.shared.limits import COMPRESSION_RATIO_MAX, COMPRESSION_WINDOW_BYTES_MAX
 
 BOMB_BYTES_MIN = 1 << 30
 """Whatever the ratio, so much may come out."""
-BOMB_RATIO_MAX = 250
-"""gzip reaches 1,032 with nothing but zeros; the text of a log file 20."""
 _DAMAGE: tuple[Any, ...] = (isal_zlib.error, lzma.LZMAError, OSError, EOFError)
 """What decompressors raise. Any: the stubs of isal take its error for an instance."""
 
@@ -66,37 +66,63 @@ class Pieces:
         return self._piece[:size]
 
 
-def decompressed(source: Pieces) -> Pieces:
+class Growth:
+    """Counts the bytes that come out of a stream, also those of the streams inside it."""
+
+    def __init__(self, origin: Pieces) -> None:
+        self._origin = origin
+        self._produced = 0
+
+    def add(self, size: int) -> None:
+        """Count so many more bytes. Raises InvalidError if the stream is a bomb."""
+        self._produced += size
+        if self._produced > max(BOMB_BYTES_MIN, COMPRESSION_RATIO_MAX * self._origin.taken):
+            raise InvalidError(
+                f"compressed data grows more than {COMPRESSION_RATIO_MAX}-fold:"
+                f" {self._produced >> 20} MiB out of {self._origin.taken >> 10} KiB"
+            )
+
+
+def decompressed(source: Pieces, growth: Growth | None = None) -> Pieces:
     """The plain bytes of a stream.
+
+    Args:
+        growth: that of the outermost stream, if this one lies inside another.
 
     Raises:
         InvalidError: also while it is read: the stream is damaged, cut off, or a bomb.
     """
     head = source.look(6)
     if head.startswith(b"\x1f\x8b"):
-        return Pieces(_limited(source, _inflated(source)))
-    if head.startswith(b"\x28\xb5\x2f\xfd"):
-        return Pieces(_limited(source, _unzstd(source)))
-    if head.startswith(b"BZh"):
-        return Pieces(_limited(source, _unpacked(source, bz2.BZ2Decompressor, b"BZh")))
-    if head.startswith(b"\xfd7zXZ\0"):
-        return Pieces(_limited(source, _unpacked(source, lzma.LZMADecompressor, b"\xfd7zXZ\0")))
-    return source
+        pieces = _inflated(source)
+    elif head.startswith(b"\x28\xb5\x2f\xfd"):
+        pieces = _unzstd(source)
+    elif head.startswith(b"BZh"):
+        pieces = _unpacked(source, bz2.BZ2Decompressor, b"BZh")
+    elif head.startswith(b"\xfd7zXZ\0"):
+        # Beside its dictionary, the decoder needs less than a megabyte.
+        make = partial(lzma.LZMADecompressor, memlimit=COMPRESSION_WINDOW_BYTES_MAX + (1 << 20))
+        pieces = _unpacked(source, make, b"\xfd7zXZ\0")
+    else:
+        return source
+    return Pieces(_limited(pieces, growth or Growth(source)))
 
 
-def _limited(source: Pieces, pieces: Iterator[bytes]) -> Iterator[bytes]:
-    produced = 0
+def _limited(pieces: Iterator[bytes], growth: Growth) -> Iterator[bytes]:
     try:
         for piece in pieces:
-            produced += len(piece)
-            if produced > BOMB_BYTES_MIN and produced > BOMB_RATIO_MAX * source.taken:
-                raise InvalidError(
-                    f"compressed data grows more than {BOMB_RATIO_MAX}-fold:"
-                    f" {produced >> 20} MiB out of {source.taken >> 10} KiB"
-                )
+            growth.add(len(piece))
             yield piece
     except _DAMAGE as error:
-        raise InvalidError(f"compressed data is damaged: {error}") from error
+        raise _unreadable(error) from error
+
+
+def _unreadable(error: BaseException) -> InvalidError:
+    """Neither library has a class or a code for a window that is too large."""
+    if "memory" in str(error).lower():
+        limit_mib = COMPRESSION_WINDOW_BYTES_MAX >> 20
+        return InvalidError(f"compressed data is damaged, or its window is over {limit_mib} MiB")
+    return InvalidError(f"compressed data is damaged: {error}")
 
 
 def _cut_off() -> InvalidError:
@@ -153,8 +179,9 @@ def _unzstd(source: Pieces) -> Iterator[bytes]:
         ) from error
     try:
         data = memoryview(source.read(PIECE_BYTES))  # Cutting bytes would copy the rest each time.
+        decompressor = zstandard.ZstdDecompressor(max_window_size=COMPRESSION_WINDOW_BYTES_MAX)
         while data:
-            frame = zstandard.ZstdDecompressor().decompressobj()
+            frame = decompressor.decompressobj()
             while not frame.eof:
                 if not data and not (data := memoryview(source.read(PIECE_BYTES))):
                     raise _cut_off()
@@ -164,4 +191,4 @@ def _unzstd(source: Pieces) -> Iterator[bytes]:
                     yield piece
             data = memoryview(frame.unused_data + data or source.read(PIECE_BYTES))
     except zstandard.ZstdError as error:
-        raise InvalidError(f"compressed data is damaged: {error}") from error
+        raise _unreadable(error) from error

@@ -19,6 +19,7 @@ from functools import partial
 import msgspec
 
 from hostd.build import oci, tar
+from hostd.build.archives.assembler import Assembler
 from hostd.build.http import HTTPClient
 from hostd.build.importing import Imported, read_images
 from hostd.build.layering import changes
@@ -106,18 +107,22 @@ class Exchange:
             InvalidError: it is none, or is damaged.
             StorageFullError: no space is left.
         """
-        work = partial(read_images, cas=self._cas, is_files=is_files, architecture=architecture)
-        found = await consume(pieces, work, self._threads)
-        await asyncio.to_thread(self._cas.sync)
-        images = []
-        for number, image in enumerate(found):
-            own = (name,) if name is not None and number == 0 else ()
-            claim = Claim(owner, (*image.names, *own))
-            images.append(await self._save(image, claim))
+        images: list[ImageId] = []
+        async with Assembler(self._cas, owner) as assembler:
+            work = partial(
+                read_images, assembler=assembler, is_files=is_files, architecture=architecture
+            )
+            found = await consume(pieces, work, self._threads)
+            await asyncio.to_thread(self._cas.sync)
+            while (image := await asyncio.to_thread(next, found, None)) is not None:
+                own = (name,) if name is not None and not images else ()
+                claim = Claim(owner, (*image.names, *own))
+                images.append(await self._save(image, assembler, claim))
         return images
 
-    async def _save(self, found: Imported, claim: Claim) -> ImageId:
-        image = await self._layers.save(found.tree, found.config, [])
+    async def _save(self, found: Imported, assembler: Assembler, claim: Claim) -> ImageId:
+        (index,) = await assembler.merge(found.layers)
+        image = await self._layers.save_written(index, found.config, [])
         await self._layers.record(image, found.history, owner=claim.owner)
         await self._layers.keep(image)
         await self._secure(image)

@@ -17,16 +17,22 @@ from typing import Any
 import msgspec
 
 from hostd.build import oci, tar
-from hostd.build.compression import Pieces, decompressed
+from hostd.build.archives.assembler import Assembler
+from hostd.build.compression import Growth, Pieces, decompressed
 from hostd.build.oci import Descriptor
 from hostd.build.packing import Sum
 from hostd.build.steps import DEFAULT_PATH
-from hostd.build.unpacking import unpack_stream
 from hostd.errors import InvalidError
-from hostd.fs import CAS, Tree, merge_layer
+from hostd.fs.unpacked.assembly import LayerFile
 from hostd.memory import PIECE_BYTES
 from hostd.model import ImageConfig, architectures
-from hostd.shared.limits import ARCHIVE_MEMBERS_MAX
+from hostd.shared.limits import (
+    ARCHIVE_IMAGES_MAX,
+    ARCHIVE_JSON_BYTES_MAX,
+    ARCHIVE_MEMBERS_MAX,
+    IMAGE_LAYERS_MAX,
+    PATH_CHARS_MAX,
+)
 
 HEAD_BYTES = 64 * 1024
 """Enough for the first two headers, with their extensions."""
@@ -42,7 +48,7 @@ _CONTAINERD_NAME = "io.containerd.image.name"
 class Imported:
     """An image that was in an archive."""
 
-    tree: Tree
+    layers: Sequence[LayerFile]
     config: ImageConfig
     history: tuple[str, ...]
     names: tuple[str, ...] = ()
@@ -57,9 +63,12 @@ class _Entry(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def read_images(
-    pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False, architecture: str = ""
-) -> list[Imported]:
+    pieces: Iterator[bytes], assembler: Assembler, *, is_files: bool = False, architecture: str = ""
+) -> Iterator[Imported]:
     """The images of an archive. Blobs are on disk after the next ``CAS.sync``.
+
+    The archive has been read and checked when this returns. The images are decoded one at a time,
+    because all of them may have a large configuration.
 
     Args:
         is_files: it is the files of one image, whatever they are called.
@@ -70,26 +79,29 @@ def read_images(
         StorageFullError: no space is left.
     """
     source = Pieces(pieces)
-    plain = decompressed(source)
+    growth = Growth(source)
+    plain = decompressed(source, growth)
     if not plain.look(1):
         raise InvalidError("archive is empty", hint="did the program that writes it fail?")
     if is_files or not _holds_images(plain.look(HEAD_BYTES)):
-        found = unpack_stream(plain, cas)
+        found = assembler.list_layer(plain, has_whiteouts=False, growth=growth)
         _drain(source)
         if not found.has_end and plain is source:
             # Layers have digests, and compressed data an end of its own; this has nothing else.
             raise InvalidError("archive is cut off", hint="did the program that writes it fail?")
-        tree = merge_layer(Tree(), found.tree)
         config = ImageConfig(env={"PATH": DEFAULT_PATH}, cmd=("/bin/sh",))
-        return [Imported(tree=tree, config=config, history=("IMPORT files",))]
-    archive = _Archive(architecture or architectures.own())
+        return iter([Imported(layers=[found.file], config=config, history=("IMPORT files",))])
+    archive = _Archive(architecture or architectures.own(), assembler, growth)
     reader = tar.Reader(plain)
     for number, member in enumerate(reader):
         if number == ARCHIVE_MEMBERS_MAX:
             raise InvalidError(f"archive of images has more than {ARCHIVE_MEMBERS_MAX} members")
-        archive.add(member, reader, cas)
+        archive.add(member, reader)
     _drain(plain)
     _drain(source)
+    for number, _ in enumerate(archive.images()):
+        if number == ARCHIVE_IMAGES_MAX:
+            raise InvalidError(f"archive has more than {ARCHIVE_IMAGES_MAX:,} images")
     return archive.images()
 
 
@@ -109,13 +121,18 @@ class _Archive:
     """What was met in an archive of images, by name."""
 
     architecture: str
+    assembler: Assembler
+    growth: Growth
+    text_bytes: int = 0
     texts: dict[str, bytes] = field(default_factory=dict)
-    layers: dict[str, Tree] = field(default_factory=dict)
+    layers: dict[str, LayerFile] = field(default_factory=dict)
     diff_ids: dict[str, str] = field(default_factory=dict)
     """Digests of the layers that were not compressed; the others have checksums of their own."""
     links: dict[str, str] = field(default_factory=dict)
 
-    def add(self, member: tar.Member, reader: tar.Reader, cas: CAS) -> None:
+    def add(self, member: tar.Member, reader: tar.Reader) -> None:
+        if max(len(member.name), len(member.target)) > PATH_CHARS_MAX:
+            raise InvalidError(f"archive of images has a path of over {PATH_CHARS_MAX:,} bytes")
         name = posixpath.normpath(member.name.decode("utf-8", "replace"))
         if member.kind in (tar.SYMLINK, tar.HARD_LINK):
             # Docker saves equal layers as links to one of them.
@@ -130,13 +147,19 @@ class _Archive:
         if data.look(1) in (b"{", b"["):
             if member.size > oci.MANIFEST_BYTES_MAX:
                 return  # A bill of materials, as BuildKit puts it beside an image.
+            self.text_bytes += member.size
+            if self.text_bytes > ARCHIVE_JSON_BYTES_MAX:
+                raise InvalidError(
+                    f"archive has more than {ARCHIVE_JSON_BYTES_MAX >> 20} MiB of manifests and"
+                    " configurations"
+                )
             text = b""
             while piece := data.read(PIECE_BYTES):
                 text += piece
             self.texts[name] = text
         elif name.startswith("blobs/") or name.endswith(".tar"):
-            plain = decompressed(data)
-            self.layers[name] = unpack_stream(plain, cas, is_layer=True).tree
+            plain = decompressed(data, self.growth)
+            self.layers[name] = self.assembler.list_layer(plain, growth=self.growth).file
             _drain(data)
             if plain is data:
                 self.diff_ids[name] = total.digest
@@ -144,19 +167,18 @@ class _Archive:
         if folder == "blobs/sha256" and total.digest != f"sha256:{stated}":
             raise InvalidError(f"archive has {name} with the digest {total.digest}")
 
-    def images(self) -> list[Imported]:
+    def images(self) -> Iterator[Imported]:
         if "manifest.json" in self.texts:
-            return [self._of_docker(each) for each in self._decode("manifest.json", list[_Entry])]
+            return map(self._of_docker, self._decode("manifest.json", list[_Entry]))
         if "index.json" not in self.texts:
             raise InvalidError(
                 "archive has neither manifest.json nor index.json",
                 hint="if it is the files of a system, say --files",
             )
         index = self._decode("index.json", oci.Manifest)
-        found = [self._of_oci(each) for each in self._manifests(index.manifests)]
-        if not found:
+        if not index.manifests:
             raise InvalidError("archive has an index without images")
-        return found
+        return map(self._of_oci, self._manifests(index.manifests))
 
     def _manifests(self, listed: tuple[Descriptor, ...]) -> Iterator[Descriptor]:
         """The images of an index; an index in it stands for that of the wanted architecture."""
@@ -182,14 +204,14 @@ class _Archive:
 
     def _image(self, config: str, layers: Sequence[str], names: tuple[str, ...]) -> Imported:
         found = oci.decode_config(self._text(config))
-        tree = Tree()
-        for layer, diff_id in zip(layers, chain(found.rootfs.diff_ids, repeat("")), strict=False):
-            tree = merge_layer(tree, self._layer(layer, diff_id))
+        if len(layers) > IMAGE_LAYERS_MAX:
+            raise InvalidError(f"the image has {len(layers)} layers, at most {IMAGE_LAYERS_MAX}")
+        files = list(map(self._layer, layers, chain(found.rootfs.diff_ids, repeat(""))))
         return Imported(
-            tree=tree, config=oci.from_oci(found), history=oci.history_of(found), names=names
+            layers=files, config=oci.from_oci(found), history=oci.history_of(found), names=names
         )
 
-    def _layer(self, name: str, diff_id: str) -> Tree:
+    def _layer(self, name: str, diff_id: str) -> LayerFile:
         path = posixpath.normpath(name)
         path = self.links.get(path, path)
         if path not in self.layers:
@@ -208,7 +230,7 @@ class _Archive:
     def _decode(self, name: str, kind: Any) -> Any:
         try:
             return msgspec.json.decode(self.texts[name], type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise InvalidError(f"{name} of the archive cannot be read: {error}") from error
 
 

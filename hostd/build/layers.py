@@ -14,6 +14,7 @@ import posixpath
 import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -24,6 +25,9 @@ from hostd.clock import Clock
 from hostd.errors import BlobError, Error, NotFoundError, PermissionDeniedError
 from hostd.fs import CAS, ImageManifest, ImageStore, Node, Tree
 from hostd.fs.fetching.away import HolderAwayError
+from hostd.fs.index import IndexReader
+from hostd.fs.unpacked.assembly import WrittenIndex
+from hostd.fs.versions.view import View
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
@@ -145,6 +149,25 @@ class Layers:
             noted.append(self.note(parent, [parent_key(image)]))
         await asyncio.gather(*noted)  # Together they are one write to the disk.
         return image
+
+    async def save_written(
+        self, index: WrittenIndex, config: ImageConfig, keys: Iterable[str]
+    ) -> ImageId:
+        """As ``save``, for a tree whose index the pool has written."""
+
+        def save() -> ImageId:
+            path = Path(index.path)
+            python = python_of(View(IndexReader(path), ()).tree, config)
+            return self._images.save_index(path, index.summary, config, python=python)
+
+        image = await asyncio.to_thread(save)
+        self.handed_out.add(image)
+        await self.note(image, keys)
+        return image
+
+    async def index_path(self, image: ImageId) -> str:
+        """Return the file with the index of an image that ``save_written`` has stored."""
+        return str((await asyncio.to_thread(self._images.open_index, image)).path)
 
     async def ancestors(self, image: ImageId) -> list[ImageId]:
         """The images that this one was made from, as far as they are known; the lowest first."""

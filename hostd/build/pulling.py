@@ -13,11 +13,14 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from blake3 import blake3
 
 from hostd.build import oci
+from hostd.build.archives.assembler import Assembler
+from hostd.build.compression import Pieces
 from hostd.build.finished_layers import FinishedLayers
 from hostd.build.http import HTTPClient
 from hostd.build.layers import Layers
@@ -28,11 +31,11 @@ from hostd.build.reference import Reference
 from hostd.build.registry import Registry
 from hostd.build.registry_auth import Credentials
 from hostd.build.site import Site
-from hostd.build.unpacking import unpack
 from hostd.dockerconfig import HUB_NAMES
 from hostd.dockerconfig import credentials as stored_credentials
 from hostd.errors import AuthError, InvalidError, NotFoundError
-from hostd.fs import CAS, Tree, merge_layer
+from hostd.fs import CAS
+from hostd.fs.unpacked.assembly import LayerFile
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.model.architectures import of_oci_name
@@ -121,21 +124,25 @@ class Puller:
         """
         if image.warning:
             line(f"warning: {image.warning}")
+        async with Assembler(self._cas, image.digest) as assembler:
+            return await self._pull(image, site, line, assembler)
+
+    async def _pull(
+        self, image: RemoteImage, site: Site, line: Callable[[str], None], assembler: Assembler
+    ) -> ImageId:
         keys = _chain(image.layers)
-        done, tree = await self._known(keys)
+        done, known = await self._known(keys)
         if done:
             line(f"{done} of {len(keys)} layers are here")
-        finished = FinishedLayers(image.reference, self._layers, self._cas)
+        finished = FinishedLayers(image.reference, self._layers, self._cas, assembler)
         async with HTTPClient(site) as client:
             registry = Registry(client, image.reference, image.credentials)
             progress = PullProgress(sum(each.size for each in image.layers[done:]), line)
             turns = asyncio.Semaphore(LAYERS_AT_ONCE)
             try:
                 async with asyncio.TaskGroup() as group:
-                    tasks = [
-                        group.create_task(self._layer(registry, layer, finished, turns, progress))
-                        for layer in image.layers[done:]
-                    ]
+                    bring = partial(self._layer, registry, assembler, finished, turns, progress)
+                    tasks = [group.create_task(bring(layer)) for layer in image.layers[done:]]
             except BaseExceptionGroup as failures:
                 await finished.save_all()
                 raise failures.exceptions[0] from None
@@ -144,32 +151,36 @@ class Puller:
                     await asyncio.wait_for(finished.save_all(), SAVE_WHEN_CANCELLED_S)
                 raise
         await asyncio.to_thread(self._cas.sync)
-        for number, task in enumerate(tasks, done):
-            tree = await asyncio.to_thread(merge_layer, tree, task.result())
-            is_last = number == len(image.layers) - 1
-            if image.layers[number].size >= KEPT_BYTES_MIN and not is_last:
-                await self._layers.save(tree, ImageConfig(), [keys[number]])
-        keys_of_all = [image.key, *keys[-1:]]
-        whole = await self._layers.save(tree, image.config, keys_of_all)
+        kept_keys = {
+            count: keys[number]
+            for count, number in enumerate(range(done, len(keys) - 1), len(known) + 1)
+            if image.layers[number].size >= KEPT_BYTES_MIN
+        }
+        files = [*known, *(task.result() for task in tasks)]
+        *lower, top = await assembler.merge(files, also=kept_keys)
+        for index, key in zip(lower, kept_keys.values(), strict=True):
+            await self._layers.save_written(index, ImageConfig(), [key])
+        whole = await self._layers.save_written(top, image.config, [image.key, *keys[-1:]])
         await finished.forget()
         return whole
 
-    async def _known(self, keys: list[str]) -> tuple[int, Tree]:
-        """How many of the lowest layers are here, and their files."""
+    async def _known(self, keys: list[str]) -> tuple[int, list[LayerFile]]:
+        """How many of the lowest layers are here, and the image that they make, if any."""
         for count in range(len(keys), 0, -1):
             found = await self._layers.find(keys[count - 1])
             if found is not None:
-                return count, await self._layers.tree(found)
-        return 0, Tree()
+                return count, [LayerFile(await self._layers.index_path(found), "image")]
+        return 0, []
 
     async def _layer(
         self,
         registry: Registry,
-        layer: Descriptor,
+        assembler: Assembler,
         finished: FinishedLayers,
         turns: asyncio.Semaphore,
         progress: PullProgress,
-    ) -> Tree:
+        layer: Descriptor,
+    ) -> LayerFile:
         def line(text: str) -> None:
             progress.line(f"{layer.digest[7:19]} {text}")
 
@@ -184,13 +195,13 @@ class Puller:
             async with contextlib.aclosing(registry.blob(layer, line)) as pieces:
                 found = await consume(
                     progress.counted(pieces),
-                    lambda data: unpack(data, self._cas, is_layer=True),
+                    lambda data: assembler.list_layer(Pieces(data)),
                     self.threads,
                 )
             took_s = time.perf_counter() - started
         line(f"{found.members:,} files, {layer.size / 1e6:.1f} MB in {took_s:.1f} s")
-        await finished.add(layer, found.tree)
-        return found.tree
+        await finished.add(layer, found.file)
+        return found.file
 
 
 def _chain(layers: tuple[Descriptor, ...]) -> list[str]:

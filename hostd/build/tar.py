@@ -14,9 +14,10 @@ from functools import lru_cache
 import msgspec
 
 from hostd.build import sparse
-from hostd.build.compression import BOMB_BYTES_MIN, Readable
+from hostd.build.compression import Readable
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
+from hostd.shared.limits import HOLE_BYTES_MAX
 
 BLOCK = 512
 EXTENSION_BYTES_MAX = 1 << 20
@@ -60,7 +61,7 @@ class Reader:
         self._padding = 0
         self._runs: list[tuple[int, int]] | None = None
         """Of a sparse member: see ``sparse.runs``."""
-        self._hole_bytes = 0
+        self.hole_bytes = 0
         self.has_end = False
         """The members were followed by the block of zeros that ends an archive."""
 
@@ -145,10 +146,10 @@ class Reader:
             return
         self._runs = sparse.runs(numbers, size=size, stored=self._left)
         member.name, member.size = records.get(b"GNU.sparse.name", member.name), size
-        self._hole_bytes += size - self._left
-        if self._hole_bytes > BOMB_BYTES_MIN:
+        self.hole_bytes += size - self._left
+        if self.hole_bytes > HOLE_BYTES_MAX:
             raise InvalidError(
-                f"archive has more than {BOMB_BYTES_MIN >> 20} MiB of holes in sparse files",
+                f"archive has more than {HOLE_BYTES_MAX >> 20} MiB of holes in sparse files",
                 hint=f"leave out {member.name[:80]!r}, of {size >> 20} MiB",
             )
 

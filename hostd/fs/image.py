@@ -190,6 +190,16 @@ class ImageStore:
                 self._remember_tree(name, tree)
         return name
 
+    def save_index(
+        self, path: Path, summary: Summary, config: ImageConfig, *, python: str | None
+    ) -> ImageId:
+        """As ``save``, for a tree whose index has been written to a file."""
+        with path.open("rb") as file, self.cas.writer() as blob:
+            while piece := file.read(PIECE_BYTES):
+                blob.write(piece)
+            index = blob.commit()
+        return self.save_manifest(self._describe(summary, index, blob.size, config, python))
+
     def save_streamed(
         self, tree: Tree, config: ImageConfig, *, sync: bool, volume: str, label: bytes
     ) -> ImageId:

@@ -105,3 +105,33 @@ IMAGE_LAYERS_MAX = 1_000
 """The layers of an image that is pulled or imported."""
 ARCHIVE_MEMBERS_MAX = 10_000
 """The layers, manifests and configurations in an archive of images."""
+ARCHIVE_IMAGES_MAX = 1_000
+"""The images in one archive."""
+ARCHIVE_JSON_BYTES_MAX = 64 << 20
+"""The manifests and configurations in an archive of images together."""
+IMAGE_NAMES_MAX = 2_000_000
+"""The files and directories of an image that is pulled or imported, and those of each layer.
+
+Each takes about 700 bytes in a process of the pool. The largest images seen have 500,000.
+"""
+IMAGE_LISTING_BYTES_MAX = 512 << 20
+"""The paths, links, extended attributes and files of up to 1 KiB in one pull or import."""
+ADDED_NAMES_MAX = 200_000
+"""The files and directories of an archive or a repository in `ADD`. `RUN` can unpack a larger one.
+
+The daemon itself holds the tree of a build step.
+"""
+ADDED_LISTING_BYTES_MAX = 128 << 20
+"""The paths, links, extended attributes and files of up to 1 KiB in such an archive."""
+COMPRESSION_RATIO_MAX = 250
+"""The factor by which an archive grows when it is decompressed, once that has given 1 GiB.
+
+gzip reaches 1,032 with nothing but zeros, and 20 with the text of a log file.
+"""
+COMPRESSION_WINDOW_BYTES_MAX = 128 << 20
+"""The window of zstd or the dictionary of xz in an archive.
+
+That is the most that zstd reads without being told to, and twice what ``xz -9`` takes.
+"""
+HOLE_BYTES_MAX = 1 << 30
+"""The holes of the sparse files in an archive."""

@@ -84,3 +84,18 @@ class TreeSummary(Summary):
     def count_blobs(self) -> int:
         """Return how many different blobs the files have."""
         return len(self.blob_sizes)
+
+
+class FinalSummary(Summary):
+    """The results of another summary, which are small enough to be sent between processes."""
+
+    def __init__(self, other: Summary) -> None:
+        self.entries = other.entries
+        self.size_bytes = other.size_bytes
+        self.has_xattrs = other.has_xattrs
+        self.big_blobs = other.big_blobs
+        self._blobs = other.count_blobs()
+
+    def count_blobs(self) -> int:
+        """Return how many different blobs the files have."""
+        return self._blobs

@@ -1,0 +1,1 @@
+"""Turns the archives of images into stored images."""
