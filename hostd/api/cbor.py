@@ -16,7 +16,7 @@ import msgspec
 from hostd.api.bodies.sizes import UNCHECKED_BYTES, check_counts
 from hostd.errors import InvalidError
 from hostd.model import JSONResult, Schema
-from hostd.shared.limits import BODY_VALUES_MAX
+from hostd.shared.limits import BODY_DEPTH_MAX, BODY_VALUES_MAX
 
 MEDIA = "application/cbor"
 _REFUSED_TAGS = (4, 5, 25, 29, 30, 35, 36)
@@ -29,7 +29,9 @@ def as_json(data: bytes) -> bytes:
     if len(data) > UNCHECKED_BYTES:
         check_counts(*_count(data))
     try:
-        value = cbor2.loads(data, semantic_decoders=dict.fromkeys(_REFUSED_TAGS, _refuse))
+        value = cbor2.loads(
+            data, semantic_decoders=dict.fromkeys(_REFUSED_TAGS, _refuse), max_depth=BODY_DEPTH_MAX
+        )
         _check_finite(value)
         return msgspec.json.encode(value)
     except (cbor2.CBORError, TypeError, ValueError, RecursionError) as error:

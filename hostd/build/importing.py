@@ -206,7 +206,8 @@ class _Archive:
         found = oci.decode_config(self._text(config))
         if len(layers) > IMAGE_LAYERS_MAX:
             raise InvalidError(f"the image has {len(layers)} layers, at most {IMAGE_LAYERS_MAX}")
-        files = list(map(self._layer, layers, chain(found.rootfs.diff_ids, repeat(""))))
+        pairs = zip(layers, chain(found.rootfs.diff_ids, repeat("")), strict=False)
+        files = [self._layer(layer, diff_id) for layer, diff_id in pairs]
         return Imported(
             layers=files, config=oci.from_oci(found), history=oci.history_of(found), names=names
         )

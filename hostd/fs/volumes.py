@@ -14,6 +14,7 @@ import hashlib
 import itertools
 import os
 import stat
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -389,8 +390,10 @@ def with_copies(
     is_into = target.endswith("/") or (there is not None and there.is_dir)
     if len(sources) > 1 and not is_into:
         raise NotFoundError(f"volume has no directory {target!r} to copy into", path=target)
-    names = (name for source in sources for name in Tree(find(tree, source)).walk())
-    check_names_fit(entries, sum(1 for _ in itertools.islice(names, VOLUME_NAMES_MAX + 1)))
+    added = 0
+    for source, times in Counter(sources).items():
+        added += times * sum(1 for _ in Tree(find(tree, source)).walk())
+        check_names_fit(entries, added)
     copies = []
     for source in sources:
         node = find(tree, source)

@@ -201,7 +201,7 @@ def _all_entries(top: str) -> Iterator[Entry]:
     for number, entry in enumerate(VolumeTree(top, str, files_only=False).entries()):
         if number == VOLUME_NAMES_MAX:
             raise ResourceExhaustedError(
-                f"{plain(top)} has more than {VOLUME_NAMES_MAX:,} files, which is the limit of a volume",
+                f"{plain(top)} has more than {VOLUME_NAMES_MAX:,} files, the limit of a volume",
                 hint="pack small files into archives, or divide them among several volumes",
             )
         yield entry

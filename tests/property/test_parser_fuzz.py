@@ -5,16 +5,18 @@ input. The laws of Dockerfiles and archives have modules of their own.
 """
 
 import asyncio
+import gzip
 import io
-import os
-import random
+import lzma
 import struct
 import tarfile
 from contextlib import closing, nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import msgspec
 import pytest
+import zstandard
 from multidict import CIMultiDict
 
 from hostd.api import websocket
@@ -24,55 +26,19 @@ from hostd.build.dockerfile import parse
 from hostd.build.unpacking import unpack
 from hostd.errors import BlobCorruptError, DockerfileError, InvalidError
 from hostd.fs import CAS
+from hostd.fs.chunks import ChunkStore
 from hostd.fs.erofs import write_index
 from hostd.fs.index import IndexReader
 from hostd.fs.tree import merge_layer
+from hostd.fs.versions.patches import PatchStore, decode_layer
 from hostd.fs.volumes import empty_volume
 from hostd.runner.web import http1
 from hostd.runner.web import websocket as runner_websocket
 from hostd.sandbox import dns
+from tests.support.damage import damaged, outcomes
 from tests.unit.api.test_stream_socket import CLOSE, CONTINUATION, PING, frame, ping
 
-IS_FUZZING = os.environ.get("HOSTD_TEST_FUZZ") == "1"
-COUNT = 400 * int(os.environ.get("HOSTD_TEST_EXAMPLES", "50")) if IS_FUZZING else 200
-EDGES = (b"\0", b"\xff", b"\x7f", b"\x80", b"\xc0", b"\xff" * 8, b"\r\n", b" ", b"\\", b"$", b"-")
-EDGES += ("²".encode(), "٣".encode(), b"9" * 20, b'"', b"<<", b":", b"{")
 pytestmark = pytest.mark.timeout(1_800)
-
-
-def damaged(good: bytes, *, keeps_size: bool = False):
-    """The input itself, then copies with bytes changed, put in, doubled or cut out."""
-    chance = random.Random(None if IS_FUZZING else 18)
-    used = [at for at, byte in enumerate(good) if byte]
-    yield good
-    for _ in range(COUNT):
-        data = bytearray(good)
-        for _ in range(chance.randint(1, 4)):
-            at = chance.choice(used) + chance.randint(0, 3)
-            new = chance.choice((chance.randbytes(1), chance.choice(EDGES)))
-            if keeps_size or chance.random() < 0.5:
-                data[at : at + len(new)] = new
-            else:
-                end = at + chance.choice((0, 1, 8, len(data)))
-                data[at:end] = chance.choice((b"", new, data[at:end] * 2))
-        yield bytes(data[: len(good)] if keeps_size else data)
-
-
-def outcomes(inputs, read, *refusals) -> set[bool]:
-    """Whether inputs were read or refused; any other exception fails, with its input."""
-    seen = set()
-    for data in inputs:
-        try:
-            read(data)
-        except refusals:
-            seen.add(False)
-        except Exception as error:
-            error.add_note(f"input: {data!r}")
-            raise
-        else:
-            seen.add(True)
-    return seen
-
 
 DOCKERFILE = b"""# syntax=docker/dockerfile:1
 ARG V=3
@@ -146,6 +112,18 @@ def test_erofs(cas, tmp_path):
 
     good = index_of(archive(), cas)
     assert outcomes(damaged(good, keeps_size=True), read, BlobCorruptError) == {True, False}
+
+
+def test_patches_of_an_index(cas):
+    layer = unpack([archive()], cas).tree.root
+    good = PatchStore(cas, ChunkStore(cas)).encode(layer).data
+    assert outcomes(damaged(good), decode_layer, BlobCorruptError) == {True, False}
+
+
+@pytest.mark.parametrize("compress", [gzip.compress, lzma.compress, zstandard.compress])
+def test_compressed_archives(cas, compress):
+    read = partial(index_of, cas=cas)
+    assert outcomes(damaged(compress(archive())), read, InvalidError) == {True, False}
 
 
 def test_http_responses_of_containers():

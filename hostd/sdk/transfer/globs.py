@@ -47,5 +47,7 @@ def _atomic(text: str, name: str) -> str:
 def _one_character(element: re.Match[str]) -> str:
     if element["set"]:
         members = element["set"].replace("\\", "\\\\").replace("[", "\\[")
+        # Python warns of doubled -, &, ~ and |, and may one day read them as operations on sets.
+        members = re.sub(r"[&~|]|(?<=-)-|-(?=--)", r"\\\g<0>", members)
         return f"(?!/)[{'^' if element['negation'] else ''}{members}]"
     return "[^/]" if element[0] == "?" else re.escape(element[0][-1])
