@@ -111,7 +111,7 @@ def _changes(
     (folder / "service.py").write_text(APP.replace("+ 1", "+ 2"))
     plain, queue = samples["jobs"]["plain"], samples["queue"]
     yield f"job share beside {rows // 10:,} grants", run("job", "share", plain, "--with", "bob")
-    yield "user remove, with those grants", run("user", "remove", PEOPLE[-1], person=admin)
+    yield "user delete, with those grants", run("user", "delete", PEOPLE[-1], person=admin)
     yield f"Dict.update of {rows // 10:,} entries", partial(_fill_dict, rows // 10)
     yield f"dict clear of {rows:,} entries", run("dict", "clear", "cleared")
     yield f"dict delete of {rows:,} entries", run("dict", "delete", "deleted")
