@@ -86,7 +86,9 @@ class Reader:
 
     async def batches(self, sql: str, parameters: Iterable[Any] = ()) -> AsyncIterator[list[Any]]:
         """Yield the rows of a query in batches, for an answer that need not fit in memory."""
-        async with self.snapshot() as own, own._db.execute(sql, tuple(parameters)) as cursor:
+        async with self.snapshot() as own:
+            # The cursor goes with its connection, which may close before a cancelled caller's loop.
+            cursor = await own._db.execute(sql, tuple(parameters))
             while rows := await cursor.fetchmany(BATCH_ROWS):
                 yield list(rows)
 
