@@ -1,0 +1,76 @@
+"""Each input, just below its limit and far beyond it, to a daemon under a cap on memory."""
+
+import re
+import subprocess
+
+import pytest
+
+from hostd.shared import limits
+from scripts.reference.limits import declared
+from tests.daemon_process import shared_data_dir
+from tests.support import limit_trials
+from tests.support.capped_daemon import MIB, CappedDaemon, Refusal, memory_cgroup
+from tests.support.limit_trials import BOX, CAP_BYTES, TRIALS
+from tests.support.small_lab import busybox_root
+
+pytestmark = [pytest.mark.root, pytest.mark.real_start, pytest.mark.timeout(1_800)]
+PEAK_BYTES_MAX = 500 * MIB
+LIMITS = {each.name: each for each in declared()}
+ABOVE_THE_TARGET = {("below", "many_directories")}
+"""The daemon survives these inputs, but its peak is too high."""
+CONFIRMED = {("below", "one_file_under_many_names")}
+"""The long trials that have been seen to pass. The others may fail until they are added here."""
+
+
+@pytest.fixture(scope="module")
+def daemon(tmp_path_factory):
+    root = busybox_root(tmp_path_factory.mktemp("box"))
+    box = subprocess.check_output(["tar", "-C", root, "-c", "."])
+    with memory_cgroup() as cap, CappedDaemon(shared_data_dir(), cap, CAP_BYTES) as started:
+        started.box_id = started.send("POST", f"/images/import?name={BOX}", box)["items"][0]["id"]
+        yield started
+
+
+def trials(side):
+    for name, trial in TRIALS.items():
+        marks = [pytest.mark.long] if side in trial.long else []
+        if (side, name) in ABOVE_THE_TARGET:
+            marks.append(pytest.mark.xfail(reason="the daemon holds the whole tree", strict=True))
+        elif marks and (side, name) not in CONFIRMED:
+            marks.append(pytest.mark.xfail(reason="it has not been run yet", strict=False))
+        yield pytest.param(trial, id=name, marks=marks)
+
+
+def check_peak(daemon):
+    print(f"the daemon's peak: {daemon.peak_bytes() // MIB} MiB")
+    assert daemon.peak_bytes() < PEAK_BYTES_MAX
+
+
+def test_every_limit_has_a_trial():
+    assert {each.limit for each in TRIALS.values()} == set(LIMITS)
+
+
+@pytest.mark.parametrize("trial", [*trials("below")])
+def test_an_input_just_below_its_limit_is_accepted(daemon, trial, tmp_path):
+    daemon.begin_measuring(trial.cap_bytes)
+    trial.send(daemon, LIMITS[trial.limit].amount, tmp_path)
+    check_peak(daemon)
+
+
+@pytest.mark.parametrize("trial", [*trials("beyond")])
+def test_an_input_far_beyond_its_limit_is_refused_by_name(daemon, trial, tmp_path):
+    limit = LIMITS[trial.limit]
+    spellings = {f"{limit.amount}", f"{limit.amount:,}", limit.spelled}
+    spellings |= {f"{limit.amount >> 20} MiB", f"{limit.amount >> 30} GiB"} - {"0 MiB", "0 GiB"}
+    daemon.begin_measuring(CAP_BYTES)
+    with pytest.raises(Refusal, match=rf"\b({'|'.join(map(re.escape, spellings))})\b"):
+        trial.send(daemon, trial.far, tmp_path)
+    check_peak(daemon)
+
+
+def test_a_small_archive_that_needs_too_much_memory_fails_alone(daemon):
+    daemon.begin_measuring(CAP_BYTES)
+    with pytest.raises(Refusal, match="needs more memory than the limit of 768 MiB"):
+        limit_trials.import_files(daemon, limit_trials.deep_paths(limits.IMAGE_NAMES_MAX))
+    limit_trials.import_images(daemon)
+    check_peak(daemon)
