@@ -380,7 +380,8 @@ class Supervisor:
                 await self._offer(server, name, slot)
                 self._send(server, control.Drop(image=name))
         for image, slot in list(self.slots.named.items()):
-            await self._offer(server, image, slot)
+            if slot.path.exists():  # One lost index must not keep all others from being served.
+                await self._offer(server, image, slot)
         self._send(server, control.Briefed())
         await self._in_thread(self._mount.tune)
         self._ready.set()
