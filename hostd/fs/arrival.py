@@ -60,10 +60,10 @@ async def _have_index(
 async def _have_patches(
     images: ImageStore, fetcher: Fetcher, image: ImageId, patches: Patches, *, is_suspect: bool
 ) -> None:
-    for name in await asyncio.to_thread(
+    absent = await asyncio.to_thread(
         lambda: images.cas.unproved(images.manifest(image).own_blobs()[1:], is_wanted=True)
-    ):
-        await fetcher.fetch(name)
+    )
+    await asyncio.gather(*map(fetcher.fetch, absent))
     base = await asyncio.to_thread(images.base_of, image)
     is_base_suspect = is_suspect and base not in images.checked
     await _have_index(images, fetcher, base, image, is_suspect=is_base_suspect)

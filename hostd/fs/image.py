@@ -7,7 +7,8 @@ The same tree with the same configuration is the same image on every host. A man
 after everything it refers to, so an image that is there is there with its index.
 
 A *patched* image is a plain one with changes (``patches.py``). It is read through
-``patching.py``, and mounted through ``flats.py``.
+``patching.py``, and mounted through ``flats.py``. An *extended* image is a patched one that a build
+step has made (``extending.py``). ``open_index`` and ``tree`` show it as if it were plain.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 from types import MappingProxyType
-from typing import BinaryIO, Final, Literal
+from typing import BinaryIO, Final, Literal, NamedTuple
 
 import msgspec
 from blake3 import blake3
@@ -35,9 +36,21 @@ from hostd.fs.erofs import stream_index, write_index
 from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, BlobFiles, label_field, with_label
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
-from hostd.fs.tree import Node, Tree, blob_file, check_depth, directory, place, small_file, symlink
+from hostd.fs.tree import (
+    Node,
+    Tree,
+    blob_file,
+    check_depth,
+    directory,
+    merge_layer,
+    place,
+    small_file,
+    symlink,
+)
 from hostd.fs.versions import index_tasks
+from hostd.fs.versions.amending import NotAmendable
 from hostd.fs.versions.census import Census
+from hostd.fs.versions.derived_indexes import DerivedIndexes
 from hostd.fs.versions.patches import Patches, PatchStore
 from hostd.fs.versions.summary import Summary, TreeSummary
 from hostd.fs.versions.view import unchanged_blob_files
@@ -62,6 +75,8 @@ LISTED_IMAGES_MAX: Final = 3
 A start, the copies and the next build all need such a list, which costs a pass over the index."""
 POOLED_INDEX_BYTES: Final = 16 << 20
 """A pass over an index of this size, about 70,000 entries, is worth a process of the pool."""
+POOLED_PATCH_BYTES: Final = 1 << 20
+"""Shorter patches, of about 8,000 files, are applied sooner than a process starts."""
 SOURCE_MTIME_NS: Final = 1_577_836_800_000_000_000
 """2020-01-01: of what comes from clients, so that the same source is the same image; after 1980, so
 that zip files can hold it."""
@@ -115,6 +130,18 @@ class ImageManifest(msgspec.Struct, frozen=True, kw_only=True):
     volume: str | msgspec.UnsetType = msgspec.UNSET
     """Of which it is, or was, a version."""
     owned_copy: OwnedCopy | msgspec.UnsetType = msgspec.UNSET
+    is_extended: bool | msgspec.UnsetType = msgspec.UNSET
+    """Its patches hide nothing. ``xattrs``, ``config`` and ``python`` are its own too."""
+
+    @property
+    def needs_plain_copy(self) -> bool:
+        """Whether it is a patched image that only ``flats.py`` can make fit for a mount."""
+        return bool(self.patches) and not self.is_extended
+
+    @property
+    def has_derived_index(self) -> bool:
+        """Whether each host makes the whole index for itself (``derived_indexes.py``)."""
+        return bool(self.patches and self.is_extended)
 
     def own_blobs(self) -> list[Digest]:
         """The blobs that tell what files it has."""
@@ -124,6 +151,11 @@ class ImageManifest(msgspec.Struct, frozen=True, kw_only=True):
         return [Digest(name) for name in names if name]
 
 
+def manifest_text(manifest: ImageManifest) -> bytes:
+    """Return the bytes whose hash is the image's id."""
+    return msgspec.json.encode(manifest, order="deterministic")
+
+
 def source_mtime_ns(digest: Digest) -> int:
     """The modification time of a client's file, from its content.
 
@@ -131,6 +163,12 @@ def source_mtime_ns(digest: Digest) -> int:
     so files that differ must not share a time.
     """
     return SOURCE_MTIME_NS + int(hex_of(digest)[:MTIME_SPREAD_HEX], 16) * 10**9
+
+
+class _CachedTree(NamedTuple):
+    tree: Tree
+    entries: int
+    """Those that it does not share with another tree."""
 
 
 class ImageStore:
@@ -146,11 +184,13 @@ class ImageStore:
         """This says whether the lab's state has an image, whose index then needs no validation."""
         self.root = root
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.derived = DerivedIndexes(cas, root / "derived", names_max=TREE_ENTRIES_MAX)
         self._lock = threading.Lock()
         self._manifests: OrderedDict[ImageId, ImageManifest] = OrderedDict()
         self._readers: OrderedDict[ImageId, IndexReader] = OrderedDict()
-        self._trees: OrderedDict[ImageId, Tree] = OrderedDict()
-        self._blob_lists: OrderedDict[ImageId, dict[Digest, int]] = OrderedDict()
+        # These two go by the index, which images with different configurations share.
+        self._trees: OrderedDict[str, _CachedTree] = OrderedDict()
+        self._blob_lists: OrderedDict[str, dict[Digest, int]] = OrderedDict()
 
     def save(
         self,
@@ -161,6 +201,7 @@ class ImageStore:
         sync: bool = True,
         volume: str = "",
         label: bytes = b"",
+        shared_entries: int = 0,
     ) -> ImageId:
         """Store an image whose blobs are stored already. The tree must not be changed any more.
 
@@ -171,6 +212,7 @@ class ImageStore:
                 image (``manifest`` or ``open_index`` say so), but gives no wrong one.
             volume: of which it is a version.
             label: up to 15 bytes for its index; no other host takes such a one.
+            shared_entries: so many of its nodes are those of another tree, and need no memory.
 
         Raises:
             InvalidError: the tree cannot be an image.
@@ -184,10 +226,11 @@ class ImageStore:
         manifest = self._describe(summary, index, len(data), config, python)
         manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
         name = self.save_manifest(manifest, sync=sync)
-        self._remember_blobs(name, manifest, summary.blob_sizes)
+        self._remember_blobs(manifest, summary.blob_sizes)
         if not label:  # The tree from which the next one is made shall stay.
-            with self._lock:
-                self._remember_tree(name, tree)
+            # The other tree may be freed first, so at least half of the nodes count.
+            own_entries = max(manifest.entries - shared_entries, manifest.entries // 2)
+            self._remember_tree(index, tree, own_entries)
         return name
 
     def save_index(
@@ -264,7 +307,7 @@ class ImageStore:
 
     def save_manifest(self, manifest: ImageManifest, *, sync: bool = True) -> ImageId:
         """Store an image of which all else is stored already; StorageFullError."""
-        text = msgspec.json.encode(manifest, order="deterministic")
+        text = manifest_text(manifest)
         if len(text) > MANIFEST_BYTES_MAX:
             raise ResourceExhaustedError(
                 f"{manifest.size_bytes / 2**40:.1f} TiB of large files are more than one volume,"
@@ -328,6 +371,8 @@ class ImageStore:
             return name
         text = Digest(manifest.patches.base)
         base = image_id(bytes.fromhex(hex_of(text)))
+        with suppress(NotFoundError, BlobCorruptError):  # A power cut can tear an adopted one.
+            self.manifest(base)
         if not self._path(base).exists():
             self.adopt(base, self.cas.read(text))
             os.utime(self._path(base), ns=(1, 1))  # Its replaced files are not wanted again.
@@ -341,8 +386,11 @@ class ImageStore:
         return [self.patches.layer(each) for each in patches.parts] if patches else []
 
     def index_path(self, name: ImageId) -> Path:
-        """The EROFS file of an image, for mount(2) or :class:`IndexReader`."""
-        return self.cas.path(Digest(self.manifest(name).index))
+        """The EROFS file of an image, for mount(2). A derived one exists after ``open_index``."""
+        manifest = self.manifest(name)
+        if manifest.has_derived_index:
+            return self.derived.directory / name
+        return self.cas.path(Digest(manifest.index))
 
     def open_index(self, name: ImageId) -> IndexReader:
         """A reader of the image's index, shared with other callers.
@@ -351,10 +399,13 @@ class ImageStore:
             NotFoundError: there is no such image.
             BlobMissingError: its index is gone.
             BlobCorruptError: its index is damaged, and is in quarantine now.
+            StorageFullError: no space is left for a derived index.
         """
-        if self.manifest(name).patches:
-            raise InvalidError(f"image {name} is a version of a volume or of a job's files")
-        index = Digest(self.manifest(name).index)
+        manifest = self._mountable(name)
+        if manifest.has_derived_index:
+            write = functools.partial(self._write_derived, name)
+            return self.derived.open(name, manifest.index_bytes, write)
+        index = Digest(manifest.index)
         with self._lock:
             reader = self._readers.get(name)
         # The reader maps the file: what happens to the file happens to the reader.
@@ -366,16 +417,45 @@ class ImageStore:
             _remember(self._readers, name, reader, READERS_MAX)
         return reader
 
+    def _mountable(self, name: ImageId) -> ImageManifest:
+        manifest = self.manifest(name)
+        if manifest.needs_plain_copy:
+            raise InvalidError(f"image {name} is a version of a volume or of a job's files")
+        return manifest
+
+    def _write_derived(self, name: ImageId, target: int) -> None:
+        manifest, base = self.manifest(name), self.manifest(self.base_of(name))
+        assert manifest.patches, name
+        self.patches_of(name)  # This stores the chunk lists of their big files.
+        rows = [self.patches.rows(each) for each in manifest.patches.parts]
+        added_entries = manifest.entries - base.entries
+        write = functools.partial(index_tasks.write_amended, rows, added_entries, b"")
+        source = self.cas.open(Digest(manifest.index))
+        try:
+            if sum(map(len, rows)) < POOLED_PATCH_BYTES:
+                write(source, target)
+            else:
+                lane = Lane("writing an index")
+                POOL.submit(write, lane, descriptors=(source, target)).result()
+        except NotAmendable:
+            raise BlobCorruptError(f"image {name} has a patch that hides files") from None
+        finally:
+            os.close(source)
+
     def tree(self, name: ImageId) -> Tree:
         """The whole tree of an image; the caller must not change it."""
+        manifest = self._mountable(name)
         with self._lock:
-            tree = self._trees.get(name)
-            if tree is not None:
-                self._trees.move_to_end(name)
-                return tree
-        tree = self.open_index(name).to_tree()
-        with self._lock:
-            self._remember_tree(name, tree)
+            if (cached := self._trees.get(manifest.index)) is not None:
+                self._trees.move_to_end(manifest.index)
+        if cached is not None:
+            tree = cached.tree
+        else:
+            base = self.base_of(name)
+            tree = self.open_index(base).to_tree()
+            self._remember_tree(manifest.index, tree, self.manifest(base).entries)
+        for patch in self.patches_of(name):
+            tree = merge_layer(tree, Tree(patch))
         return tree
 
     def blobs(self, name: ImageId, census: Census | None = None) -> Iterator[Digest]:
@@ -385,9 +465,9 @@ class ImageStore:
         """
         manifest = self.manifest(name)
         yield Digest(manifest.index)
-        if manifest.patches:
-            yield from (census or Census(self, lambda _: False)).lacking(name)
-        elif _is_listed(manifest):
+        if manifest.patches and census is not None:
+            yield from census.lacking(name)
+        elif manifest.patches or _is_listed(manifest):
             yield from self.blob_sizes(name)
         else:
             yield from self.open_index(name).digests()
@@ -395,14 +475,20 @@ class ImageStore:
     def blob_sizes(self, name: ImageId) -> dict[Digest, int]:
         """The blobs of its files, with their sizes."""
         manifest = self.manifest(name)
+        if manifest.has_derived_index:
+            return self.blob_sizes(self.base_of(name)) | self.patch_blob_sizes(name)
         if manifest.patches:
             return Census(self, lambda _: False).lacking(name)
         reader = self.open_index(name)  # This raises if the index is gone or damaged.
-        sizes = self._blob_lists.get(name)
+        sizes = self._blob_lists.get(manifest.index)
         if sizes is None:
             sizes = {blob: size for blob, size, _ in reader.files_with_blobs()}
-        self._remember_blobs(name, manifest, sizes)
+        self._remember_blobs(manifest, sizes)
         return dict(sizes) if _is_listed(manifest) else sizes
+
+    def patch_blob_sizes(self, name: ImageId) -> dict[Digest, int]:
+        """Return the blobs of a patched image, without those of the files in its index."""
+        return Census(self, lambda _: False).lacking(name, only_patches=True)
 
     def saved_at_ns(self, name: ImageId) -> int:
         """When the image was last saved or used here (wall clock); 0 when it is not here."""
@@ -420,9 +506,12 @@ class ImageStore:
     def delete(self, name: ImageId) -> None:
         """Forget an image, if it is there. Its blobs stay until garbage is collected."""
         self._path(name).unlink(missing_ok=True)
+        self.derived.drop(name)
         with self._lock:
-            for cache in (self._manifests, self._readers, self._trees, self._blob_lists):
-                cache.pop(name, None)
+            self._readers.pop(name, None)
+            if (manifest := self._manifests.pop(name, None)) and not manifest.patches:
+                self._trees.pop(manifest.index, None)
+                self._blob_lists.pop(manifest.index, None)
 
     def free_if_large(self, name: ImageId) -> None:
         """Free what was read of a large image that a newer one has replaced. It stays stored."""
@@ -431,7 +520,7 @@ class ImageStore:
             base = self.base_of(name)
             with self._lock:
                 self._readers.pop(base, None)
-                self._trees.pop(base, None)
+                self._trees.pop(manifest.index, None)
 
     def file_node(
         self,
@@ -526,9 +615,10 @@ class ImageStore:
             place(root, resolve(above) + last, node)
             parent = Tree(root).lookup(resolve(above)) if last not in (b"", b".", b"..") else None
             latest, siblings = (None, {}) if parent is None else (above, parent.children)
-        similar = self._trees.get(earlier) if earlier is not None else None
+        known = self._manifests.get(earlier) if earlier is not None else None
+        similar = self._trees.get(known.index) if known is not None else None
         root = _settled(
-            root, None if base is None else below.root, similar.root if similar else None
+            root, None if base is None else below.root, similar.tree.root if similar else None
         )
         return self.save(Tree(root), ImageConfig())
 
@@ -567,23 +657,19 @@ class ImageStore:
                 for other in large[:-LARGE_MANIFESTS_MAX]:
                     del self._manifests[other]
 
-    def _remember_blobs(
-        self, name: ImageId, manifest: ImageManifest, sizes: dict[Digest, int]
-    ) -> None:
+    def _remember_blobs(self, manifest: ImageManifest, sizes: dict[Digest, int]) -> None:
         if _is_listed(manifest):
             with self._lock:
-                _remember(self._blob_lists, name, sizes, LISTED_IMAGES_MAX)
+                _remember(self._blob_lists, manifest.index, sizes, LISTED_IMAGES_MAX)
 
-    def _remember_tree(self, name: ImageId, tree: Tree) -> None:
-        trees = self._trees
-        _remember(trees, name, tree, len(trees) + 1)
-        room = TREE_ENTRIES_MAX
-        for other in reversed(list(trees)):
-            manifest = self._manifests.get(other)
-            # Without its manifest a tree's size is unknown, so it goes, with all older ones.
-            room = room - manifest.entries if manifest is not None else -1
-            if room < 0 and other != name:
-                del trees[other]
+    def _remember_tree(self, index: str, tree: Tree, entries: int) -> None:
+        with self._lock:
+            _remember(self._trees, index, _CachedTree(tree, entries), MANIFESTS_MAX)
+            room = TREE_ENTRIES_MAX
+            for other, cached in reversed(list(self._trees.items())):
+                room -= cached.entries
+                if room < 0 and other != index:
+                    del self._trees[other]
 
     def _path(self, name: ImageId) -> Path:
         if _ID.fullmatch(name) is None:
@@ -634,7 +720,7 @@ def _content_of(path: Path) -> bytes | None:
         return None
 
 
-def _remember[V](cache: OrderedDict[ImageId, V], name: ImageId, value: V, limit: int) -> None:
+def _remember[K, V](cache: OrderedDict[K, V], name: K, value: V, limit: int) -> None:
     cache[name] = value
     cache.move_to_end(name)
     while len(cache) > limit:

@@ -6,6 +6,7 @@ Before that, every blob of the image is looked at: a blob whose stamp is as it w
 hashed is whole (4 µs), any other is hashed, and what is damaged or missing is fetched, all of it at
 the same time. Blobs that the check of another image found whole are skipped until one is touched,
 and so are those that it found absent until they arrive.
+An extended image whose index was found whole needs only the blobs of its patches checked.
 A large image is checked by ``checking/large_images.py`` instead.
 
 Concurrency: on the daemon's loop. Each image has a lock, held while it is checked, mounted or let
@@ -22,7 +23,7 @@ import stat
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -33,7 +34,7 @@ from hostd.fs.checking.findings import Finding, hash_slowly
 from hostd.fs.checking.large_images import LargeImages, is_large
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
-from hostd.fs.index import Attributes
+from hostd.fs.index import Attributes, IndexReader
 from hostd.fs.probe import FSMode, KernelMode, mount_index
 from hostd.fs.supervisor import Supervisor
 from hostd.fs.watch import BlobWatch
@@ -44,6 +45,11 @@ log = get_logger(__name__)
 
 READY_MAX = 256
 """Images kept mounted. Each is a superblock in the kernel, or a mapping in hostd-fs."""
+
+DERIVED_BYTES_MAX = 512 << 20
+"""The derived indexes of mounted images take at most so much of the disk, unless roots use them."""
+
+WHOLE_INDEXES_MAX = 64
 
 AT_ONCE_ENTRIES_MAX = 1_000
 """A root that hostd-fs can serve too waits for the tmpfs of an image with so many (30 ms)."""
@@ -64,6 +70,7 @@ _NO_ATTRIBUTES = Attributes(stat.S_IFDIR | 0o755, 0, 0, 0, 0, 2, 0)
 
 
 _Key = tuple[ImageId, FSMode]
+_MODES: tuple[FSMode, ...] = ("erofs", "tmpfs", "fuse")
 
 
 @dataclass(slots=True)
@@ -80,6 +87,10 @@ class Layer:
     """Whether ``whiteouts.py`` can show it as it is; None: nobody asked."""
     is_coming: bool = False
     """It is being laid out in the background."""
+    is_superseded: bool = False
+    """It was released while it was being laid out."""
+    derived_bytes: int = 0
+    """The size of its derived index, if it has one."""
     pins: int = 0
     """Overlays that are being mounted from it just now."""
     path: Path = Path()
@@ -128,6 +139,8 @@ class ImageLayers:
         self.finish_checks = self._large.finish_checks
         self._whole: set[Digest] = set()
         """Blobs that a check found whole and hashed. Touching any blob replaces this set."""
+        self._whole_indexes: dict[str, tuple[int, Sequence[Finding]]] = {}
+        """The indexes whose blobs were all here, each with ``blob_losses`` before its check."""
         self._absent: frozenset[Digest] = frozenset()
         """The blobs that the last check with many absent ones did not find."""
 
@@ -144,7 +157,29 @@ class ImageLayers:
                 self._unmount(image)
                 continue
             root = reader.stat(reader.root_nid)
-            self._layers[image, mode] = Layer(is_ready=True, path=entry.path, root=root)
+            self._layers[image, mode] = Layer(
+                is_ready=True, path=entry.path, root=root, derived_bytes=self._derived_bytes(reader)
+            )
+
+    def _derived_bytes(self, index: IndexReader) -> int:
+        return index.size_bytes if index.path.parent == self._images.derived.directory else 0
+
+    def holds(self, image: ImageId) -> bool:
+        """Return whether an image is mounted or served, or is about to be. Any thread may ask."""
+        layers = (self._layers.get((image, mode)) for mode in _MODES)
+        return any(each and (each.is_ready or each.lock.locked()) for each in layers)
+
+    async def release(self, image: ImageId) -> None:
+        """Unmount an image that has a derived index, and delete that index."""
+        for mode in _MODES:
+            if (layer := self._layers.get((image, mode))) is None:
+                continue
+            layer.is_superseded = layer.is_coming
+            if layer.derived_bytes and not layer.is_coming:
+                async with layer.lock:
+                    if layer.pins == 0:
+                        await self._withdraw((image, mode), layer)
+        await asyncio.to_thread(self._images.derived.drop, image)
 
     def ready(self) -> list[ImageId]:
         """The images that are mounted or served."""
@@ -207,6 +242,8 @@ class ImageLayers:
             log.warning("image stays with hostd-fs", image=image, why=str(error))
         finally:
             layer.is_coming = False
+        if layer.is_superseded:
+            await self.release(image)
 
     async def _is_here_and_fits(self, image: ImageId, mode: KernelMode, layer: Layer) -> bool:
         self._look_for_touched_blobs()
@@ -286,6 +323,7 @@ class ImageLayers:
     def _check_all_again(self) -> None:
         self._whole = set()
         self._absent = frozenset()
+        self._whole_indexes = {}
         for layer in self._layers.values():
             layer.is_checked = False
 
@@ -300,11 +338,18 @@ class ImageLayers:
     async def _evict(self) -> None:
         """Let go of the images that were not used for longest."""
         ready = [key for key, layer in self._layers.items() if layer.is_ready]
-        for key in ready[: max(0, len(ready) - READY_MAX)]:
+        surplus, room = [], DERIVED_BYTES_MAX
+        for newer, key in enumerate(reversed(ready)):
+            size = self._layers[key].derived_bytes
+            room -= size
+            if newer >= READY_MAX or (newer and size and room < 0):
+                surplus.append(key)
+        for key in surplus:
             layer = self._layers[key]
             async with layer.lock:
                 if layer.pins == 0:
                     await self._withdraw(key, layer)
+            await asyncio.to_thread(self._images.derived.drop, key[0])
 
     async def _withdraw(self, key: _Key, layer: Layer) -> None:
         """Under the lock: no overlay can be made from the image until it is ready again."""
@@ -324,12 +369,29 @@ class ImageLayers:
             The absent ones, unless the image is large, and the findings.
         """
         await self._have_index(image)
-        if is_large(self._images.manifest(image)):
+        manifest = self._images.manifest(image)
+        if is_large(manifest):
             with contextlib.suppress(NotFoundError, BlobError):  # A copy can outlast its original.
                 return None, await self._large.check(self._original_of(image))
             return None, await self._large.check(image)
+        losses, indexes = self.blob_losses(), self._whole_indexes
+        checked_at, findings = indexes.get(manifest.index, (None, ()))
+        if manifest.has_derived_index and checked_at == losses and not self._cas.disks.silent():
+            added = await asyncio.to_thread(self._images.patch_blob_sizes, image)
+            absent, finding = await self._check_blobs(image, added)
+            return absent, [*findings, finding]
+        absent, finding = await self._check_blobs(image, self._images.blobs(image))
+        if not absent and not manifest.needs_plain_copy:
+            indexes.pop(manifest.index, None)
+            indexes[manifest.index] = losses, [finding]
+            if len(indexes) > WHOLE_INDEXES_MAX:
+                del indexes[next(iter(indexes))]
+        return absent, [finding]
+
+    async def _check_blobs(
+        self, image: ImageId, blobs: Iterable[Digest]
+    ) -> tuple[list[Digest], Finding]:
         whole = self._whole  # A job's files are mostly those of the job before.
-        blobs = self._images.blobs(image)
         digests = await asyncio.to_thread(lambda: [each for each in blobs if each not in whole])
         invalid = await asyncio.to_thread(self._invalid, digests)
         if len(invalid) >= ABSENT_BLOBS_MIN and whole is self._whole:  # No blob was touched.
@@ -350,7 +412,7 @@ class ImageLayers:
         finding = Finding(needs_check_layer=bool(unhashed))
         if unhashed:
             self._fetcher.spawn(hash_slowly(self._cas, self._fetcher, finding, unhashed))
-        return list(invalid), [finding]
+        return list(invalid), finding
 
     def _invalid(self, digests: list[Digest]) -> list[Digest]:
         """In a thread: do ``CAS.invalid``, without a look for blobs that are still absent."""
@@ -392,7 +454,7 @@ class ImageLayers:
         """Mount the image's index, or have hostd-fs serve it."""
         image, mode = key
         reader = await asyncio.to_thread(self._images.open_index, image)
-        layer.root = reader.stat(reader.root_nid)
+        layer.root, layer.derived_bytes = reader.stat(reader.root_nid), self._derived_bytes(reader)
         index = self._images.index_path(image)
         if mode == "fuse":
             server = await self._server_for(image)

@@ -236,6 +236,7 @@ class FileSystem:
         self._flats = Flats(
             images, fetcher, in_use=self._in_use, forget=self.forget_image, deleted=self._unwatch
         )
+        images.derived.is_in_use = lambda _: True  # The surviving roots are not known yet.
         self._findings: Findings | None = None
         self._layers: ImageLayers | None = None
         self._roots: dict[str, RootFS] = {}
@@ -289,10 +290,21 @@ class FileSystem:
         )
         self._supervisor.finish_checks = self._layers.finish_checks
         layers, mode = self._layers, self._findings.hidden or self._findings.mode
+        self._images.derived.is_in_use = lambda each: layers.holds(each) or each in self._in_use()
         await self._in_thread(lambda: layers.adopt(mode))
+        await self._adopt_derived_indexes()
         if self._findings.hidden is not None:
             await self._in_thread(lambda: whiteouts.mount_whiteouts(self._whiteouts))
         log.info("images are served", mode=self.mode, why=self.why, kept=len(survivors))
+
+    async def _adopt_derived_indexes(self) -> None:
+        derived = self._images.derived
+        for server in self._servers:
+            for name, slot in list(server.slots.named.items()):
+                is_derived = slot.path.parent == derived.directory
+                if is_derived and not derived.is_in_use(ImageId(slot.path.name)):
+                    server.drop_image(name)
+        await asyncio.to_thread(derived.adopt)
 
     def adopt_rootfs(self, name: str) -> RootFS | None:
         """A root that ``start`` was told to keep, to be used like any other.
@@ -436,7 +448,7 @@ class FileSystem:
                 ``mount_rootfs``.
         """
         with contextlib.suppress(NotFoundError):
-            if self._images.manifest(image).patches:
+            if self._images.manifest(image).needs_plain_copy:
                 return  # Only a copy is mounted, when somebody needs it.
         try:
             way = await self._way([image])
@@ -663,12 +675,17 @@ class FileSystem:
         """Let go of an image that is about to be deleted; roots made from it go on."""
         await self._ready_layers.forget(image)
 
+    async def release_index(self, image: ImageId) -> None:
+        """Free the derived index of an image that a build has superseded, unless a root uses it."""
+        if image not in self._in_use() and self._layers is not None:
+            await self._layers.release(image)
+
     async def needed(self) -> Needed:
         """What the present roots are made of must not be collected (``GarbageRoots``)."""
         return Needed(cached_images=self._in_use())
 
     def _in_use(self) -> frozenset[ImageId]:
-        roots = self._roots.values()
+        roots = list(self._roots.values())  # Other threads ask too.
         return frozenset(image for root in roots for image in (*root.images, *root.owned_copies))
 
     def expect_deletions(self) -> None:

@@ -95,10 +95,15 @@ class LargeImages:
         return findings
 
     async def absent(self, image: ImageId) -> list[Digest]:
-        """Return the absent blobs of a plain image. This costs a pass over all its files."""
+        """Return the absent blobs of an image that can be mounted, by a pass over its files."""
         manifest = await asyncio.to_thread(self._images.manifest, image)
         found = await self._survey(manifest, None)
-        return await asyncio.to_thread(lambda: list(_unpacked(found.absent)))
+
+        def listed() -> list[Digest]:
+            added = self._images.patch_blob_sizes(image) if manifest.patches else {}
+            return [*_unpacked(found.absent), *(e for e in added if not self._cas.has(e))]
+
+        return await asyncio.to_thread(listed)
 
     async def _check_touched(self) -> None:
         # A second start must wait here until the blobs that the first has taken are in quarantine.

@@ -89,6 +89,8 @@ def _unshared(
 ) -> tuple[dict[Digest, int], dict[tuple[int, bytes], list[Blob]]]:
     """Return the blobs of the parts above the shared ones, and the shared files that they hide."""
     layers, found = images.patches_of(image), dict(own_blobs(images, image))
+    if not shared and images.manifest(image).has_derived_index:  # Its patches hide nothing.
+        return found | images.blob_sizes(image), {}
     hidden = {}
     for number, part in enumerate(parts_of(images, image)):
         if number < shared:

@@ -5,7 +5,7 @@ directory keeps its inode, because its subdirectories refer to that, and gets ne
 Replaced inodes stay in the file, where no name leads to them.
 
 The result is valid EROFS, but ``write_index`` would lay the same tree out differently. So it serves
-only as a host's private copy (``flats.py``), which no other host validates.
+only as a host's private copy (``flats.py``, ``derived_indexes.py``), which no other host validates.
 """
 
 from __future__ import annotations

@@ -51,10 +51,10 @@ class Flats:
         """A plain image with the same files; the index of ``image`` must be here.
 
         That of a volume must be mounted before the caller awaits anything else. With an ``owner``,
-        the image must be plain already, and all files of the copy are that owner's.
+        the image must be plain or extended, and all files of the copy are that owner's.
         """
         manifest = await asyncio.to_thread(self._images.manifest, image)
-        if not manifest.patches and owner is None:
+        if not manifest.needs_plain_copy and owner is None:
             return image
         key = f"{manifest.volume or image} {owner}"
         async with self._locks.setdefault(key, asyncio.Lock()):

@@ -112,24 +112,13 @@ def save_patched(images: ImageStore, image: ImageId, change: Change, volume: str
     parts = list(manifest.patches.parts) if manifest.patches else []
     entries, base = manifest.entries + change.entries, images.manifest(images.base_of(image))
 
-    def is_too_long(size: int, *others: Patch) -> bool:
-        whole_bytes = manifest.index_bytes + sum(each.pieced_bytes for each in (*parts, *others))
-        limit = min(max(PATCHED_BYTES_MIN, whole_bytes // 4), PATCHED_BYTES_MAX)
-        return size + sum(each.size for each in parts) > limit
-
-    has_shrunk = entries < base.entries // 2
-    if change.has_hard_links or has_shrunk or is_too_long(ROW_BYTES_MIN * len(change.placed)):
+    room = patched_bytes_max(manifest.index_bytes + sum(each.pieced_bytes for each in parts))
+    is_too_long = ROW_BYTES_MIN * len(change.placed) + sum(each.size for each in parts) > room
+    if change.has_hard_links or entries < base.entries // 2 or is_too_long:
         return None
-    check_patch(layer := change.patch)
-    top = images.patches.encode(layer)
-    merged: list[Patch] = []
-    while parts and parts[-1].size < max(2 * top.size, INLINE_BYTES_MAX):
-        merged.append(parts.pop())
-        layer = composed(images.patches.layer(merged[-1]), layer)
-        top = images.patches.encode(layer)
-    if is_too_long(top.size, top):
+    check_patch(change.patch)
+    if (stacked := with_patch(images, parts, change.patch, manifest.index_bytes)) is None:
         return None
-    images.patches.forget(merged)
     below = manifest.patches.base if manifest.patches else images.cas.put_bytes(images.text(image))
     return images.save_manifest(
         msgspec.structs.replace(
@@ -137,10 +126,33 @@ def save_patched(images: ImageStore, image: ImageId, change: Change, volume: str
             entries=entries,
             size_bytes=manifest.size_bytes + change.size_bytes,
             big_files=(),
-            patches=Patches(below, (*parts, images.patches.store(top, layer))),
+            patches=Patches(below, tuple(stacked)),
             volume=volume or msgspec.UNSET,
+            is_extended=msgspec.UNSET,
         )
     )
+
+
+def patched_bytes_max(whole_bytes: int) -> int:
+    """Return how long the patches may be that save writing so many bytes anew."""
+    return min(max(PATCHED_BYTES_MIN, whole_bytes // 4), PATCHED_BYTES_MAX)
+
+
+def with_patch(
+    images: ImageStore, earlier: Sequence[Patch], layer: Node, index_bytes: int
+) -> list[Patch] | None:
+    """Store a patch on top of others, and return them all; None: they would be too long."""
+    parts, top = list(earlier), images.patches.encode(layer)
+    merged: list[Patch] = []
+    while parts and parts[-1].size < max(2 * top.size, INLINE_BYTES_MAX):
+        merged.append(parts.pop())
+        layer = composed(images.patches.layer(merged[-1]), layer)
+        top = images.patches.encode(layer)
+    room = patched_bytes_max(index_bytes + sum(each.pieced_bytes for each in (*parts, top)))
+    if sum(each.size for each in (*parts, top)) > room:
+        return None
+    images.patches.forget(merged)
+    return [*parts, images.patches.store(top, layer)]
 
 
 def check_patch(layer: Node) -> None:

@@ -14,7 +14,13 @@ from msgspec.structs import replace
 
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import storage_errors
-from hostd.fs.image import POOLED_INDEX_BYTES, ImageManifest, ImageStore, OwnedCopy
+from hostd.fs.image import (
+    POOLED_INDEX_BYTES,
+    POOLED_PATCH_BYTES,
+    ImageManifest,
+    ImageStore,
+    OwnedCopy,
+)
 from hostd.fs.ownership import Owner
 from hostd.fs.shifted import WORKSPACE_IDS
 from hostd.fs.stamps import stamp_of
@@ -30,8 +36,6 @@ from hostd.pool.tasks import Lane
 
 AMENDED_ENTRIES_MIN: Final = 2_000
 """A smaller index is written anew within milliseconds."""
-POOLED_PATCH_BYTES: Final = 1 << 20
-"""Shorter patches, of about 8,000 files, are applied sooner than a process starts."""
 
 
 def save_plain_copy(images: ImageStore, image: ImageId, label: bytes) -> ImageId:
@@ -61,29 +65,39 @@ def _save_amended(images: ImageStore, image: ImageId, patches: Patches, label: b
     rows = [images.patches.rows(each) for each in patches.parts]
     write = partial(index_tasks.write_amended, rows, added_entries, label)
     is_pooled = sum(map(len, rows)) >= POOLED_PATCH_BYTES
-    copy, has_added_xattrs = _derive_index(images.cas, manifest, write, is_pooled=is_pooled)
+    source = images.cas.open(Digest(manifest.index))
+    copy, has_added_xattrs = _derive_index(images.cas, manifest, source, write, is_pooled=is_pooled)
     copy = replace(copy, patches=UNSET, xattrs=manifest.xattrs or has_added_xattrs)
     return images.save_manifest(copy, sync=False)
 
 
 def save_owned_copy(images: ImageStore, image: ImageId, owner: Owner, label: bytes) -> ImageId:
-    """Store a copy of a plain image in which all files have one owner."""
+    """Store a copy of a plain or extended image in which all files have one owner."""
     manifest = images.manifest(image)
-    index_bytes = images.open_index(image).size_bytes
+    index = images.open_index(image)
     # The files of a workspace's own services, such as a database, keep their owners.
     write = partial(index_tasks.write_owned, owner.uid, owner.gid, WORKSPACE_IDS, label)
-    copy, _ = _derive_index(
-        images.cas, manifest, write, is_pooled=index_bytes >= POOLED_INDEX_BYTES
-    )
-    return images.save_manifest(replace(copy, owned_copy=OwnedCopy(image, owner)), sync=False)
+    is_pooled = index.size_bytes >= POOLED_INDEX_BYTES
+    source = os.open(index.path, os.O_RDONLY | os.O_CLOEXEC)
+    copy, _ = _derive_index(images.cas, manifest, source, write, is_pooled=is_pooled)
+    copy = replace(copy, patches=UNSET, is_extended=UNSET, owned_copy=OwnedCopy(image, owner))
+    return images.save_manifest(copy, sync=False)
 
 
 def _derive_index[T](
-    cas: CAS, manifest: ImageManifest, write: Callable[[int, int], T], *, is_pooled: bool
+    cas: CAS,
+    manifest: ImageManifest,
+    source: int,
+    write: Callable[[int, int], T],
+    *,
+    is_pooled: bool,
 ) -> tuple[ImageManifest, T]:
-    """Store what ``write`` makes of an index. Return a manifest that names it, and the result."""
+    """Store what ``write`` makes of an open index, and close that.
+
+    Returns:
+        A manifest that names the new index, and the result of ``write``.
+    """
     with storage_errors(), ExitStack() as stack:
-        source = cas.open(Digest(manifest.index))
         stack.callback(os.close, source)
         cas.check_room(manifest.index_bytes)
         path = cas.directory_for(manifest.index_bytes).scratch.name()

@@ -417,8 +417,7 @@ async def test_a_failed_pull_keeps_its_finished_layers(
         await pull(puller, registry)
     registry.add(lower, upper, last)
     del registry.blobs[sha256(lower)], registry.blobs[sha256(upper)]
-    for image in puller.images.list():
-        puller.images._trees.pop(image, None)  # As after a restart, they come from the disk.
+    puller.images._trees.clear()  # As after a restart, they come from the disk.
     resumed, _ = await pull(puller, registry)
     registry.add(layer(), lower, upper, last)
     lines = []
