@@ -18,6 +18,7 @@ from hostd.agent.functions.remote_launcher import run_step
 from hostd.build.attachments import Granted
 from hostd.build.executor import Executor
 from hostd.build.image_architectures import ImageArchitectures
+from hostd.build.layers import Layers
 from hostd.build.order import BaseOrder, StepOrder
 from hostd.build.resolution import Bases
 from hostd.build.steps import PlannedStep, RunWork
@@ -57,6 +58,7 @@ class Dispatcher:
 
     executor: Executor
     bases: Bases
+    layers: Layers
     image_architectures: ImageArchitectures
     placer: StepPlacer
     images: ImageStore
@@ -145,6 +147,7 @@ class Dispatcher:
     async def run_for_leader(self, encoded: bytes, output: OutputSink) -> ImageId:
         """Run a step that the leader has sent, and return the image of its files."""
         await self.swept.wait()
+        parent = None
         if msgspec.msgpack.decode(encoded, type=BaseOrder).makes_base:
             tree = await self.bases.debian_tree(
                 lambda text: output.line("stdout", text.encode(), time.time_ns() // 1_000)
@@ -153,8 +156,8 @@ class Dispatcher:
             order = msgspec.msgpack.decode(encoded, type=StepOrder)
             if order.volumes:
                 await self.store.barrier()  # They may be brand new.
-            tree = await self.executor.run(order, output, None)
-        return await asyncio.to_thread(self.images.save, tree, ImageConfig())
+            tree, parent = await self.executor.run(order, output, None), order.parent
+        return await self.layers.store(tree, ImageConfig(), parent)
 
 
 def _needs_leader(work: RunWork) -> bool:

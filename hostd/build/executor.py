@@ -40,8 +40,9 @@ from hostd.build.site import Site
 from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork
 from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ContainerStartError, Error, ImageBuildError, InvalidError
-from hostd.fs import CAS, ImageStore, IndexReader, RootFS, Tree, apply_upper
+from hostd.fs import CAS, ImageStore, RootFS, Tree, apply_upper
 from hostd.fs.saving.overlay import REDIRECT
+from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig
@@ -291,7 +292,7 @@ class Executor:
         )
         if installation is not None:
             installation.cache = next(each.source for each in mounts if each.target == PACKAGES_DIR)
-        has_default = _has_default_sources(self._images.open_index(order.parent))
+        has_default = await asyncio.to_thread(_has_default_sources, self._images, order.parent)
         below = {**_STEP_ENV, **site.step_env(has_default_sources=has_default)}
         env = {**below, **order.build_args, **env, **order.env}
         step = _Step(order, site, [*mounts, *more], env, output, timer)
@@ -467,9 +468,9 @@ def failure(step: str, ended: ContainerExit, lines: Sequence[str]) -> ImageBuild
     )
 
 
-def _has_default_sources(index: IndexReader) -> bool:
-    nid = index.resolve(b"/etc/apt/sources.list")
-    return nid is not None and base_apt.is_unchanged(index.inline_data(nid) or b"")
+def _has_default_sources(images: ImageStore, image: ImageId) -> bool:
+    node = view_of(images, image).tree.lookup(b"/etc/apt/sources.list")
+    return node is not None and base_apt.is_unchanged(node.inline or b"")
 
 
 def traces(before: Tree, upper: Path, targets: Iterable[bytes]) -> set[bytes]:

@@ -27,6 +27,7 @@ from hostd.fs import CAS, ImageManifest, ImageStore, Node, Tree
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.index import IndexReader
 from hostd.fs.unpacked.assembly import WrittenIndex
+from hostd.fs.versions.extending import Extender
 from hostd.fs.versions.view import View
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
@@ -52,8 +53,14 @@ class Layers:
         clock: Clock,
         bring: Callable[[ImageId], Awaitable[None]] | None = None,
         fetch: Callable[[dict[Digest, int]], Awaitable[None]] | None = None,
+        release: Callable[[ImageId], Awaitable[None]] | None = None,
     ) -> None:
-        """``bring`` gets an image that another host has, and ``fetch`` blobs of these sizes."""
+        """``bring`` gets an image that another host has, and ``fetch`` blobs of these sizes.
+
+        ``release`` frees what this host has derived from an image that a newer one supersedes.
+        """
+        self._release = release
+        self._extender = Extender(images)
         self._fetch = fetch
         self._bring = bring
         self._cas = cas
@@ -122,7 +129,7 @@ class Layers:
 
     def _is_there(self, image: ImageId) -> bool:
         try:
-            return self._cas.has(Digest(self._images.manifest(image).index))
+            return all(map(self._cas.has, self._images.manifest(image).own_blobs()))
         except NotFoundError, BlobError:
             return False
 
@@ -142,7 +149,7 @@ class Layers:
             InvalidError: the tree cannot be an image.
             StorageFullError: no space is left.
         """
-        image = await asyncio.to_thread(self._save, tree, config)
+        image = await self.store(tree, config, parent)
         self.handed_out.add(image)
         noted = [self.note(image, keys)]
         if parent is not None and parent != image:
@@ -184,8 +191,15 @@ class Layers:
             at_us = self._clock.wall_us()
             await self._store.propose(RecordLayer(key=key, image_id=image, at_us=at_us))
 
-    def _save(self, tree: Tree, config: ImageConfig) -> ImageId:
-        return self._images.save(tree, config, python=python_of(tree, config))
+    async def store(self, tree: Tree, config: ImageConfig, parent: ImageId | None) -> ImageId:
+        """Store a tree as an image that no key leads to. It costs what its parent lacks."""
+        python = python_of(tree, config)
+        if parent is None:
+            return await asyncio.to_thread(self._images.save, tree, config, python=python)
+        saved = await asyncio.to_thread(self._extender.save, tree, config, parent, python=python)
+        if self._release is not None and saved.origin != saved.image:
+            await self._release(saved.origin)
+        return saved.image
 
     async def config(self, image: ImageId) -> ImageConfig:
         """The configuration of an image, which another host may have made.

@@ -15,6 +15,7 @@ from hostd.build.source_times import can_be_compared
 from hostd.build.steps import RunWork
 from hostd.errors import Error, ImageBuildError
 from hostd.fs import FileSystem, ImageStore, Tree
+from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
 from hostd.model.projects import ProjectPlan, ProjectReport, SetUpProject
@@ -69,7 +70,7 @@ def without_values(command: str) -> str:
 def may_have_exports(images: ImageStore, image: ImageId) -> bool:
     """Return whether a project's step may have made an image, or one below it. It blocks."""
     try:
-        return images.open_index(image).resolve(REPORT) is not None
+        return view_of(images, image).tree.lookup(REPORT) is not None
     except Error:
         return True
 
@@ -151,10 +152,10 @@ class Reports:
         Args:
             wants_times: whoever asks can run the step again with the files' real times.
         """
-        index = await asyncio.to_thread(self._images.open_index, image)
-        if (nid := index.resolve(REPORT)) is None:
+        view = await asyncio.to_thread(view_of, self._images, image)
+        if (node := view.tree.lookup(REPORT)) is None:
             raise _unusable("it is missing")
-        stored = await self._decoded(index.inline_data(nid), index.digest(nid))
+        stored = await self._decoded(node.inline, node.digest)
         inputs = stored.inputs
         if wants_times and (stored.may_depend_on_wrong_times() or stored.may_lack_its_changes()):
             inputs = {**inputs, **_INPUT_THAT_DIFFERS}

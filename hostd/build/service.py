@@ -210,6 +210,7 @@ class Builder:
             clock=clock,
             bring=fs.have_index,
             fetch=fs.have_blobs,
+            release=fs.release_index,
         )
         self.image_architectures = ImageArchitectures(images, fs)
         self._puller = Puller(cas=cas, layers=self._layers)
@@ -249,6 +250,7 @@ class Builder:
         self.begun = asyncio.Event()
         """Set when builds can begin."""
         self.dispatcher = Dispatcher(
+            layers=self._layers,
             executor=self.executor,
             bases=self._bases,
             image_architectures=self.image_architectures,

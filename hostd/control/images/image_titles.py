@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from hostd.errors import Error
 from hostd.fs import ImageStore
+from hostd.fs.versions.patching import view_of
 from hostd.ids import ImageId
 
 PACKAGES_NAMED, STEP_CHARS_MAX = 6, 40
@@ -71,7 +72,7 @@ def _installed(step: str, read: Callable[[str], str] | None) -> Iterator[str]:
 def small_text(images: ImageStore, image: ImageId, path: str) -> str:
     """Return the text of a file that lies in the image's index on this host, else nothing."""
     with suppress(Error, OSError):
-        index = images.open_index(image)
-        if (nid := index.resolve(path.encode(errors="replace"))) is not None:
-            return (index.inline_data(nid) or b"").decode(errors="replace")
+        node = view_of(images, image).tree.lookup(path.encode(errors="replace"))
+        if node is not None:
+            return (node.inline or b"").decode(errors="replace")
     return ""

@@ -88,7 +88,8 @@ async def test_one_more_package_compiles_and_stores_only_itself(lab, tool):
     assert "wheels from the store: 2; new: 1, compiled: 1 (files: 1)" in said
     assert WITHOUT not in said
     old, new = map(lab.workshop.images.blob_sizes, (before, after))
-    assert sum(new[blob] for blob in new.keys() - old.keys()) < 50_000
+    files = new.keys() - old.keys() - set(lab.workshop.images.manifest(after).own_blobs())
+    assert sum(new[blob] for blob in files) < 50_000
 
 
 @pytest.mark.parametrize(
@@ -146,3 +147,14 @@ async def test_a_wheel_with_a_link_in_uvs_cache_is_installed_without_the_store(l
 
     assert "planted is copied from uv's cache: 'planted/x.py' is not a regular file" in said
     assert lab.workshop.read(image, f"{SITE}/planted/m.py") == b"M = 1\n"
+
+
+@pytest.mark.parametrize("tool", long("uv pip", "pip", "uv"))
+async def test_one_more_package_beside_a_huge_one_stores_no_new_index(lab, tool):
+    files = {f"huge/d{n // 100}/f{n}.txt": f"{n:900}" for n in range(3_000)}
+    lab.packages.update([wheel("huge", "1", files)])
+    before, _ = await build(lab, *project_of(lab, tool, {"huge": 1}))
+    after, _ = await build(lab, *project_of(lab, tool, {"huge": 1, "third": 1}))
+    old, new = (set(lab.workshop.images.blobs(each)) for each in (before, after))
+    stored = sum(map(lab.workshop.cas.size, new - old)) + len(lab.workshop.images.text(after))
+    assert stored < 300_000
