@@ -18,7 +18,13 @@ PEAK_BYTES_MAX = 500 * MIB
 LIMITS = {each.name: each for each in declared()}
 ABOVE_THE_TARGET = {("below", "many_directories")}
 """The daemon survives these inputs, but its peak is too high."""
-CONFIRMED = {("below", "one_file_under_many_names")}
+CONFIRMED = {
+    ("below", "one_file_under_many_names"),
+    ("below", "large_argument"),
+    ("below", "many_added_files"),
+    ("below", "sparse_file"),
+    ("beyond", "large_argument"),
+}
 """The long trials that have been seen to pass. The others may fail until they are added here."""
 
 
