@@ -82,8 +82,11 @@ class FilePurges:
         """Read the metrics that a host has left unread, while their files still exist."""
         row, readings = found.row, []
         try:
-            async with asyncio.timeout(READ_WAIT_S):
-                for attempt in await self.store.jobs.attempts(row.id, found.position, limit=-1):
+            async with asyncio.timeout(READ_WAIT_S) as limit:
+                attempts = await self.store.jobs.attempts(row.id, found.position, limit=-1)
+                for attempt in (each for each in attempts if each.began_at_us):
+                    # A large array takes longer than the limit, which is for a lack of progress.
+                    limit.reschedule(asyncio.get_running_loop().time() + READ_WAIT_S)
                     image = await self.store.attempt_results.of(attempt.container_id)
                     results = await stored.load(self.fs, self.images, image)
                     if (reading := await self.rereader.request(row, attempt, results)) is not None:
