@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import hostd
-from benchmarks.measure import daemon, report, timed
+from benchmarks.measure import daemon, report
 from benchmarks.old_lab.bystander import Bystander
 from benchmarks.old_lab.make import APP, PEOPLE, Person, listening, make
 from tests.cluster.lab import wait_for
@@ -135,14 +135,19 @@ def _changes(
 
 
 def _beside(bystander: Bystander, name: str, change: Change) -> dict[str, Any]:
-    seconds = []
+    found: dict[str, object] = {}
 
     def work() -> None:
-        seconds.append(timed(change))
+        began = time.perf_counter()
+        try:
+            change()
+        except AssertionError as error:
+            found["refused"] = str(error)
+        found["seconds"] = round(time.perf_counter() - began, 2)
         time.sleep(AFTERWARDS_S)
 
     burden = bystander.beside(work)
-    return {"change": name, **burden._asdict(), "seconds": round(seconds[0], 2)}
+    return {"change": name, **burden._asdict(), **found}
 
 
 def measure(top: Path, jobs: int, rows: int, pattern: str) -> list[dict[str, Any]]:
@@ -181,6 +186,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
         rows = measure(Path(scratch), options.jobs, options.rows, options.only)
     figures: dict[str, Any] = {"jobs": options.jobs, "rows": options.rows, "changes": len(rows)}
+    figures["refused"] = [row for row in rows if "refused" in row]
     for figure, target in TARGETS.items():
         ordered = sorted(rows, key=lambda row: -row[figure])
         above = sum(row[figure] > target for row in rows)
