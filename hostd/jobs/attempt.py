@@ -442,7 +442,8 @@ class JobAttempt(Attempt, Workload):
         allocation, exits = self.allocation, self._jobs.exits
         allocation.release()
         allocation.stack.callback(exits.remove, self.id)
-        await exits.add(end, self._parts.allocations.uppers_of(allocation))
+        layers = self._parts.allocations.uppers_of(allocation)
+        await exits.add(end, layers, is_rank=self._job.terms.nodes > 1)
 
     def _ended(self, outcome: JobOutcome, reason: str, *, is_plain: bool = False) -> AttemptEnd:
         if self._is_given_up and outcome == "lost":
