@@ -384,10 +384,12 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _run_agent(config: Config) -> int:
+    from hostd.idle.heap import use_one_arena
     from hostd.running import agent
     from hostd.store.sqlite_version import require_sqlite
 
     require_sqlite()
+    use_one_arena()
     # Full collections would walk through all modules again and again during a large upload.
     gc.freeze()
     gc.set_threshold(10_000)

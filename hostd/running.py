@@ -56,6 +56,8 @@ from hostd.control.storage.away_data import AwayData
 from hostd.control.storage.missing_commits import CommitWatch
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.errors import Error
+from hostd.idle.rounds import give_back
+from hostd.idle.threads import ShrinkingThreads
 from hostd.log import configure, get_logger
 from hostd.migrations.online.privacy import begin_privacy
 from hostd.peer import program
@@ -456,6 +458,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         scheduling.monitor.run,
         host.meter.run,
         host.loop_pauses.run,
+        give_back,
         partial(host.health.run, daemon.begin_anew),
         work.everywhere.run,
         host.attachments.run,
@@ -650,7 +653,7 @@ def agent(config: Config) -> int:
     async def main() -> bool:
         loop = asyncio.get_running_loop()
         # Threads that read a container's files may wait for blobs to arrive.
-        loop.set_default_executor(ThreadPoolExecutor(THREADS, "hostd"))
+        loop.set_default_executor(ShrinkingThreads(THREADS, "hostd"))
         orders.listen(loop)
         return await run_daemon(config, orders, notify_ready)
 

@@ -11,7 +11,6 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -36,6 +35,7 @@ from hostd.dockerconfig import credentials as stored_credentials
 from hostd.errors import AuthError, InvalidError, NotFoundError
 from hostd.fs import CAS
 from hostd.fs.unpacked.assembly import LayerFile
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.model.architectures import of_oci_name
@@ -77,7 +77,7 @@ class Puller:
     def __init__(self, *, cas: CAS, layers: Layers) -> None:
         self._cas = cas
         self._layers = layers
-        self.threads = ThreadPoolExecutor(UNPACKERS_MAX, thread_name_prefix="unpack")
+        self.threads = ShrinkingThreads(UNPACKERS_MAX, thread_name_prefix="unpack")
 
     async def describe(
         self, reference: Reference, site: Site, credentials: Credentials | None, architecture: str

@@ -54,6 +54,7 @@ from hostd.fs.fetching.unlisted import UnlistedBlob
 from hostd.fs.fetching.waiting_reads import WaitingRead, WaitingReads, is_worth_waiting
 from hostd.fs.readahead import ReadAhead
 from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, ImageId, digest, image_id
 from hostd.log import get_logger
 
@@ -124,7 +125,7 @@ class Fetcher:
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
         self.partials = ChunkCache(cas, self._chunks, timeout_s)
         self._ahead = ReadAhead(self._bring_ahead, self.spawn)
-        self._threads = ThreadPoolExecutor(THREADS, "hostd-fetch")
+        self._threads = ShrinkingThreads(THREADS, "hostd-fetch")
         self._reader = BlobReader(cas, self._chunks, self._sources, self._threads)
         self._storing = ThreadPoolExecutor(1, "hostd-store")
         """Writes batches. Several threads were slower: they pass the interpreter's lock around."""

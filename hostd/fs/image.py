@@ -53,7 +53,8 @@ from hostd.fs.versions.census import Census
 from hostd.fs.versions.derived_indexes import DerivedIndexes
 from hostd.fs.versions.patches import Patches, PatchStore
 from hostd.fs.versions.summary import Summary, TreeSummary
-from hostd.fs.versions.view import unchanged_blob_files
+from hostd.fs.versions.view import View, unchanged_blob_files
+from hostd.idle.caches import ExpiringCache
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
 from hostd.pool.processes import POOL
@@ -187,9 +188,9 @@ class ImageStore:
         self.derived = DerivedIndexes(cas, root / "derived", names_max=TREE_ENTRIES_MAX)
         self._lock = threading.Lock()
         self._manifests: OrderedDict[ImageId, ImageManifest] = OrderedDict()
-        self._readers: OrderedDict[ImageId, IndexReader] = OrderedDict()
+        self._readers = ExpiringCache[ImageId, IndexReader](self._lock)
         # These two go by the index, which images with different configurations share.
-        self._trees: OrderedDict[str, _CachedTree] = OrderedDict()
+        self._trees = ExpiringCache[str, _CachedTree](self._lock)
         self._blob_lists: OrderedDict[str, dict[Digest, int]] = OrderedDict()
 
     def save(
@@ -407,7 +408,8 @@ class ImageStore:
             return self.derived.open(name, manifest.index_bytes, write)
         index = Digest(manifest.index)
         with self._lock:
-            reader = self._readers.get(name)
+            if (reader := self._readers.get(name)) is not None:
+                self._readers.move_to_end(name)
         # The reader maps the file: what happens to the file happens to the reader.
         if reader is not None and reader.is_current and self.cas.is_verified(index):
             return reader
@@ -458,6 +460,11 @@ class ImageStore:
             tree = merge_layer(tree, Tree(patch))
         return tree
 
+    def tree_on_demand(self, name: ImageId) -> Tree:
+        """Return an image's tree for a few lookups, which read only the nodes on their way."""
+        self._mountable(name)
+        return View(self.open_index(self.base_of(name)), self.patches_of(name)).tree
+
     def blobs(self, name: ImageId, census: Census | None = None) -> Iterator[Digest]:
         """Every blob an image needs, its index first; for ``CAS.invalid``, prefetch, clean-up.
 
@@ -503,8 +510,13 @@ class ImageStore:
             with suppress(FileNotFoundError):
                 os.utime(self._path(name))
 
+    def summary_path(self, name: ImageId) -> Path:
+        """Return the place for a file that is derived from an image, and is deleted with it."""
+        return self._path(name).with_suffix(".summary")
+
     def delete(self, name: ImageId) -> None:
         """Forget an image, if it is there. Its blobs stay until garbage is collected."""
+        self.summary_path(name).unlink(missing_ok=True)
         self._path(name).unlink(missing_ok=True)
         self.derived.drop(name)
         with self._lock:
@@ -599,7 +611,7 @@ class ImageStore:
         Raises:
             InvalidError: a path is not absolute, or leads through a file.
         """
-        below = Tree() if base is None else self.tree(base)
+        below = Tree() if base is None else self.tree_on_demand(base)
         root = directory(implicit=True)
         resolve = functools.cache(lambda above: below.resolve(above).rstrip(b"/") + b"/")
         latest: bytes | None = None

@@ -72,6 +72,7 @@ from hostd.fs.tracing import NoTraces, Records, TraceBook, Tracer
 from hostd.fs.tree import Node
 from hostd.fs.versions.census import Census
 from hostd.fs.versions.flats import Flats
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, ImageId, new_id
 from hostd.linux import libc
 from hostd.log import get_logger
@@ -243,7 +244,7 @@ class FileSystem:
         self._shift: Shift | Literal[False] | None = None
         """False: this host cannot; None: nobody asked."""
         self._shift_lock = asyncio.Lock()
-        self._threads = ThreadPoolExecutor(MOUNT_THREADS, "hostd-mount")
+        self._threads = ShrinkingThreads(MOUNT_THREADS, "hostd-mount")
         self._janitor = ThreadPoolExecutor(1, "hostd-janitor")
         self._stat_ahead = StatAhead()
         self.retired = RetiredOverlays()

@@ -13,12 +13,12 @@ import errno
 import os
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from hostd.errors import BlobMissingError, Error
 from hostd.fs.fetching.progress import Watch, current_watch
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, ImageId, hex_of
 from hostd.memory import PIECE_BYTES
 
@@ -145,7 +145,7 @@ class DirectorySource:
         self.name = f"directory {directory}"
         self._directory = directory
         self._images = directory.parent.parent / "images"
-        self._threads = ThreadPoolExecutor(THREADS, "hostd-source")
+        self._threads = ShrinkingThreads(THREADS, "hostd-source")
 
     async def fetch(
         self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None

@@ -22,7 +22,6 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -46,6 +45,7 @@ from hostd.fs.image import ImageStore
 from hostd.fs.probe import FSMode
 from hostd.fs.recording import READS_MAX
 from hostd.fs.supervisor import Supervisor
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, ImageId
 from hostd.linux import libc
 from hostd.log import get_logger
@@ -157,7 +157,7 @@ class Tracer:
         """Roots whose image hostd-fs serves under a name of its own."""
         self._under_way: set[tuple[ImageId, str]] = set()
         self._replays: dict[tuple[ImageId, str], _Replay] = {}
-        self._threads = ThreadPoolExecutor(WARM_THREADS, "hostd-warm")
+        self._threads = ShrinkingThreads(WARM_THREADS, "hostd-warm")
         self._recorded_jobs: deque[ImageId] = deque(maxlen=KNOWN_MAX)
         self._heritage: dict[_Key, Reads] = {}
         """What was taken over from other traces. Finding it takes a walk through the index."""

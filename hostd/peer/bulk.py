@@ -36,7 +36,6 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from struct import Struct
 from typing import Any, Protocol
@@ -46,6 +45,7 @@ import msgspec
 from hostd.errors import BlobMissingError, ConnectionError
 from hostd.fs.fetching.progress import current_watch
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Gate, Sink
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, HostId, is_guest
 from hostd.log import get_logger
 from hostd.memory import aligned_buffer
@@ -409,7 +409,7 @@ class BulkClient:
         self._ask = ask
         self.is_over = False
         """This host stops: a connection that arrives late is not kept."""
-        self._threads = ThreadPoolExecutor(THREADS, "hostd-bulk")
+        self._threads = ShrinkingThreads(THREADS, "hostd-bulk")
         self._lock = threading.Condition()
         self._idle: dict[HostId, list[tuple[float, ssl.SSLSocket]]] = {}
         self._undialled: dict[HostId, float] = {}

@@ -19,7 +19,6 @@ import socket
 import stat
 import subprocess
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -36,6 +35,7 @@ from hostd.errors import (
     Error,
     InvalidError,
 )
+from hostd.idle.threads import ShrinkingThreads
 from hostd.linux import libc
 from hostd.log import get_logger
 from hostd.runtime import small_files, sweep, syscalls
@@ -144,7 +144,7 @@ class Runtime:
         self._namespaces: dict[str, NetworkNamespace] = {}
         self._ids: set[str] = set()
         self._creating = asyncio.Semaphore(CREATING_PER_CPU * (os.cpu_count() or 1))
-        self._executor = ThreadPoolExecutor(THREADS, thread_name_prefix="hostd-runtime")
+        self._executor = ShrinkingThreads(THREADS, thread_name_prefix="hostd-runtime")
         self._network = Network(
             names=self._names,
             run_dir=run_dir,

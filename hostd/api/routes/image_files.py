@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import stat
-from collections import OrderedDict
+import threading
 from typing import Literal
 
 from aiohttp import web
@@ -14,6 +14,7 @@ from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import FileSystem, ImageStore, Total, sums_of
+from hostd.idle.caches import ExpiringCache
 from hostd.ids import ImageId
 from hostd.model import ImageFile
 from hostd.shared.file_names import spell, unspell
@@ -32,15 +33,18 @@ class ImageTotals:
     """Sums of the images that were looked into last. Used from threads; a race costs a sum more."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[tuple[ImageId, int], dict[int, Total]] = OrderedDict()
+        self._lock = threading.Lock()
+        self._kept = ExpiringCache[tuple[ImageId, int], dict[int, Total]](self._lock)
 
     def of(self, images: ImageStore, image: ImageId, read: frozenset[int]) -> dict[int, Total]:
         """By nid."""
         key = (image, len(read))
-        found = self._kept.pop(key, None) or sums_of(images.open_index(image), read)
-        self._kept[key] = found
-        while len(self._kept) > KEPT:
-            self._kept.popitem(last=False)
+        found = self._kept.get(key) or sums_of(images.open_index(image), read)
+        with self._lock:
+            self._kept[key] = found
+            self._kept.move_to_end(key)
+            while len(self._kept) > KEPT:
+                self._kept.popitem(last=False)
         return found
 
 

@@ -5,7 +5,6 @@ An entry never changes, so a step that adds one package reads nothing of the oth
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from functools import cached_property
 
 from blake3 import blake3
@@ -14,6 +13,7 @@ from hostd.build.python import wheel_files
 from hostd.fs import Tree
 from hostd.fs.erofs import write_index
 from hostd.fs.tree import facts_of
+from hostd.idle.caches import ExpiringCache
 from hostd.ids import ImageId
 
 FILES_IN_MEMORY_MAX = 100_000
@@ -63,7 +63,7 @@ class RecentEntries:
     """The entries that were used last, by their keys. Use it from the event loop."""
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[str, Entry] = OrderedDict()
+        self._entries = ExpiringCache[str, Entry]()
 
     def get(self, key: str, image: ImageId) -> Entry | None:
         """Return the entry of a key, unless the key has led to another image since."""

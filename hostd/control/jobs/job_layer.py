@@ -78,7 +78,8 @@ class JobLayers:
     async def check_program(self, image: ImageId, job: NewJob) -> None:
         """Raise NotFoundError if it is certain that a job will not find its command's program."""
         config = self.images.manifest(image).config
-        await asyncio.to_thread(check_program, self.images.tree(image), config.env, job)
+        tree = await asyncio.to_thread(self.images.tree_on_demand, image)
+        await asyncio.to_thread(check_program, tree, config.env, job)
 
     async def _earlier_layer(
         self, image: ImageId, workdir: str, files: UnchangedFiles, owner: str
@@ -98,7 +99,7 @@ class JobLayers:
         The second result has their blobs, each with the path of a file.
         """
         try:
-            tree, below = self.images.tree(layer), self.images.tree(image)
+            tree, below = self.images.tree(layer), self.images.tree_on_demand(image)
         except (NotFoundError, BlobError) as error:
             raise _not_at_hand(files, error.text) from error
         found: dict[bytes, Node] = {}
@@ -146,7 +147,7 @@ class JobLayers:
 
     def _site_packages(self, image: ImageId, env: Mapping[str, str]) -> str | None:
         """That of the first Python on the job's PATH."""
-        tree = self.images.tree(image)
+        tree = self.images.tree_on_demand(image)
 
         def find(path: str) -> Node | None:
             with suppress(Error):  # Links in a circle.
@@ -169,7 +170,9 @@ class JobLayers:
         """The ids of the image's user. Root's if it has no such user: the start says so."""
         user = self.images.manifest(image).config.user
         try:
-            return owner_ids(self.images.tree(image), user, self.images) if user else (0, 0)
+            return (
+                owner_ids(self.images.tree_on_demand(image), user, self.images) if user else (0, 0)
+            )
         except Error:
             return 0, 0
 

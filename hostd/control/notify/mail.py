@@ -7,13 +7,13 @@ import re
 import smtplib
 import socket
 import ssl
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
 from pathlib import Path
 
 from hostd.config import MailConfig
+from hostd.idle.threads import ShrinkingThreads
 
 CONNECT_TIMEOUT_S = 15.0
 ANSWER_TIMEOUT_S = 600.0
@@ -23,7 +23,7 @@ QUIT_TIMEOUT_S = 5.0
 DELIVERY_TIMEOUT_S = 1_800.0
 """The limit for one mail, including the wait for a thread."""
 _DOMAIN = re.compile(r"(?!localhost|.*\.localdomain$)([a-z0-9-]+\.)+[a-z][a-z0-9-]*", re.I | re.A)
-_THREADS = ThreadPoolExecutor(4, "mail")
+_THREADS = ShrinkingThreads(4, "mail")
 """Its own, so that a silent server takes none from the daemon's other work."""
 
 

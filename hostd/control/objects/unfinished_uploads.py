@@ -6,13 +6,13 @@ import asyncio
 import hashlib
 import threading
 from collections.abc import AsyncIterable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
 from hostd.errors import BlobCorruptError, ConflictError, ConnectionError, Error, InvalidError
 from hostd.fs import CAS, BlobWriter
 from hostd.fs.fetching.threads import run_to_end
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, HostId
 from hostd.peer.storage.upload_streams import Stream, UploadStreams
 
@@ -100,7 +100,7 @@ class UnfinishedUploads:
     def __init__(self, cas: CAS, streams: UploadStreams | None = None) -> None:
         self._cas = cas
         self._streams = streams
-        self._threads = ThreadPoolExecutor(thread_name_prefix="hostd-upload")
+        self._threads = ShrinkingThreads(thread_name_prefix="hostd-upload")
         """Uploads to a disk that hangs must not use up the threads that the daemon shares."""
         self._uploads: dict[tuple[str, str], _Upload] = {}
         self._whole: dict[tuple[str, str], Received] = {}

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
+from hostd.idle.threads import ShrinkingThreads
+
 LOOP_WAIT_S: Final = 0.5
 THREAD_WAIT_S: Final = 10.0
 """Other threads hold nobody up, so they give a busy disk more time."""
@@ -27,7 +29,7 @@ class DiskCalls:
     """The threads of one added disk. Thread-safe."""
 
     def __init__(self) -> None:
-        self.syncs = ThreadPoolExecutor(4, "hostd-disk-sync")
+        self.syncs = ShrinkingThreads(4, "hostd-disk-sync")
         self._lookups = ThreadPoolExecutor(1, "hostd-disk")
         self._overdue: tuple[Future[Any], float] | None = None
         """The last look-up that the loop has given up on, and when it did."""

@@ -30,6 +30,7 @@ from hostd.fs.fetching.drop_counters import DropCounters
 from hostd.fs.fetching.partial_blob import PartialBlob
 from hostd.fs.fetching.threads import run_to_end
 from hostd.fs.readahead import AHEAD_MAX
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest
 from hostd.linux import libc
 from hostd.log import get_logger
@@ -71,7 +72,7 @@ class ChunkCache:
         self._tight_until_s = 0.0
         self._dropping = asyncio.Lock()
         self._thread = ThreadPoolExecutor(1, "hostd-drop")
-        self._file_threads = ThreadPoolExecutor(4, "hostd-partial")
+        self._file_threads = ShrinkingThreads(4, "hostd-partial")
         """They create and delete files, so that a disk that hangs does not stop the loop."""
         self._file_locks = WeakValueDictionary[Digest, asyncio.Lock]()
 

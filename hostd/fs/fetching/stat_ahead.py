@@ -11,13 +11,13 @@ import os
 import subprocess
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import psutil
 
+from hostd.idle.threads import ShrinkingThreads
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -49,7 +49,7 @@ class StatAhead:
     """The walks of a host's roots. Thread-safe, and no method but ``close`` blocks."""
 
     def __init__(self) -> None:
-        self._threads = ThreadPoolExecutor(-(-(os.cpu_count() or 1) // CORES_EACH), "hostd-ahead")
+        self._threads = ShrinkingThreads(-(-(os.cpu_count() or 1) // CORES_EACH), "hostd-ahead")
         self._lock = threading.Lock()
         self._walks: dict[str, _Walk] = {}
         self._paused_until_s: dict[str, float] = {}

@@ -7,7 +7,6 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final, Literal
 
@@ -19,6 +18,7 @@ from hostd.fs.recent import Recent
 from hostd.fs.reclaim.inventory import Inventory
 from hostd.fs.reclaim.partitions import PARTITIONS, is_image, paced
 from hostd.fs.reclaim.rules import DeletionRules
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, ImageId
 
 BLOCK_BYTES: Final = 512
@@ -52,9 +52,9 @@ class LocalStore:
         self._unwritten_bytes = 0
         self._reading_roots = asyncio.Lock()
         # Writers that wait for room may fill the loop's own pool.
-        self._threads = ThreadPoolExecutor(6, "hostd-reclaim")
-        self._sync_threads = ThreadPoolExecutor(6, "hostd-durable")
-        self._hash_threads = ThreadPoolExecutor(6, "hostd-prove")
+        self._threads = ShrinkingThreads(6, "hostd-reclaim")
+        self._sync_threads = ShrinkingThreads(6, "hostd-durable")
+        self._hash_threads = ShrinkingThreads(6, "hostd-prove")
 
     async def in_thread[T](self, call: Callable[..., T], *arguments: object) -> T:
         """Run a blocking call that stores no blob."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final
@@ -22,6 +21,7 @@ from hostd.fs.fetching.window import in_order
 from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.fs.tree import Node
 from hostd.fs.versions.pieces import pieces_of
+from hostd.idle.threads import ShrinkingThreads
 from hostd.ids import Digest, hex_of
 
 SMALL_BYTES: Final = 1 << 20
@@ -62,7 +62,7 @@ class ContentReader:
     def __init__(self, cas: CAS, fetcher: Fetcher) -> None:
         self.cas = cas
         self.fetcher = fetcher
-        self._threads = ThreadPoolExecutor(THREADS, "hostd-stream")
+        self._threads = ShrinkingThreads(THREADS, "hostd-stream")
         self._failed: dict[Digest, tuple[float, HolderAwayError]] = {}
 
     async def size_of(self, blob: Digest) -> int:

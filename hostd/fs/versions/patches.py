@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import stat
 import threading
-from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Annotated, Final
 
@@ -18,6 +17,7 @@ from hostd.errors import BlobCorruptError
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkList, ChunkStore
 from hostd.fs.tree import Node, Piece
+from hostd.idle.caches import ExpiringCache
 from hostd.ids import Digest, is_digest
 
 INLINE_BYTES_MAX: Final = 2_400
@@ -78,7 +78,7 @@ class PatchStore:
         self._cas = cas
         self._chunks = chunks
         self._lock = threading.Lock()
-        self._layers: OrderedDict[str, tuple[Node, int]] = OrderedDict()
+        self._layers = ExpiringCache[str, tuple[Node, int]](self._lock)
 
     def encode(self, layer: Node) -> Patch:
         """A patch that has its rows in it, however long they are; see ``store``."""

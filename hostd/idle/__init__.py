@@ -1,0 +1,1 @@
+"""Gives back the threads and the memory that finished work has left behind. See DESIGN.md."""
