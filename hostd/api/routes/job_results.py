@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import BinaryIO
+
 from aiohttp import web
 
 from hostd.api.auth.admission import is_viewer, owner_of
@@ -14,7 +16,7 @@ from hostd.api.routes.usage import csv_file
 from hostd.control.access import things
 from hostd.control.results.comparison import CODE, VARIABLES, Comparisons, MayRead
 from hostd.control.results.job_scores import JOBS_MAX, ListedScores
-from hostd.control.results.table import Query, as_csv
+from hostd.control.results.table import Query
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.jobs.results.series import SERIES_MAX
 from hostd.jobs.results.stored import FILES, HOME, LOG
@@ -60,8 +62,14 @@ def _rights(store: Store, request: web.Request) -> MayRead:
 
 
 async def _table(
-    store: Store, comparisons: Comparisons, request: web.Request, ref: str, curves: int
-) -> RunComparison:
+    store: Store,
+    comparisons: Comparisons,
+    request: web.Request,
+    ref: str,
+    *,
+    curves: int = 0,
+    is_csv: bool = False,
+) -> BinaryIO:
     refs = [ref, *_listed(request, "others")]
     jobs = [await checked_job(store, request, each, "see") for each in refs]
     query = Query(
@@ -69,8 +77,9 @@ async def _table(
         curves=curves,
         mean_over=_listed(request, "mean_over"),
         with_namesakes=request.query.get("all") == "1",
+        is_csv=is_csv,
     )
-    return await comparisons.of(jobs, _rights(store, request), query)
+    return await comparisons.table(jobs, _rights(store, request), query)
 
 
 def _listed(request: web.Request, name: str) -> list[str]:
@@ -82,14 +91,16 @@ def _listed(request: web.Request, name: str) -> list[str]:
     "GET /jobs/{id}/results",
     public=False,
     grows=True,
+    reply=RunComparison,
     query=(*_QUERY, ("curves", "so many of the first metrics come with their points")),
 )
 async def compare_runs(
     store: Store, comparisons: Comparisons, request: web.Request, ref: str
-) -> RunComparison:
+) -> web.Response:
     """Compare the runs of jobs in their arguments, metrics and costs."""
     curves = number_of(request, "curves", 0, SERIES_MAX)
-    return await _table(store, comparisons, request, ref, curves)
+    table = await _table(store, comparisons, request, ref, curves=curves)
+    return web.Response(body=table, content_type="application/json")
 
 
 @route("GET /jobs/{id}/results.csv", public=False, grows=True, query=_QUERY, media="text/csv")
@@ -97,8 +108,7 @@ async def export_runs(
     store: Store, comparisons: Comparisons, request: web.Request, ref: str
 ) -> web.Response:
     """Download the table of runs for a spreadsheet."""
-    table = await _table(store, comparisons, request, ref, 0)
-    return csv_file("runs", as_csv(table))
+    return csv_file("runs", await _table(store, comparisons, request, ref, is_csv=True))
 
 
 @route(

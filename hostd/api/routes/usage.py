@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, BinaryIO
 
 from aiohttp import web
 
@@ -46,13 +46,14 @@ async def _report(store: Store, clock: Clock, meter: Meter, request: web.Request
     return await accounting.report(store, clock, meter, **_filters(request))
 
 
-def csv_file(name: str, text: str) -> web.Response:
+def csv_file(name: str, table: str | BinaryIO) -> web.Response:
     """Return a table as a download."""
     headers = {
         "Content-Disposition": f'attachment; filename="{name}.csv"',
         "X-Content-Type-Options": "nosniff",
     }
-    return web.Response(text=text, content_type="text/csv", headers=headers)
+    body = table.encode() if isinstance(table, str) else table
+    return web.Response(body=body, content_type="text/csv", charset="utf-8", headers=headers)
 
 
 @route("GET /usage", public=False, query=_QUERY)

@@ -12,6 +12,7 @@ from hostd.clock import Clock, scaled
 from hostd.control.jobs.job_files import leased_in
 from hostd.control.jobs.job_views import Found
 from hostd.control.jobs.jobs import refuse_call
+from hostd.control.results.files import ResultsFiles
 from hostd.control.results.rereading import Rereader
 from hostd.control.storage.leases import Leases
 from hostd.control.storage.saves import unsaved_of_job, unsaved_text
@@ -19,7 +20,6 @@ from hostd.errors import ConflictError
 from hostd.fs import FileSystem, ImageStore
 from hostd.jobs.controller import JobController
 from hostd.jobs.options import parse_dependency
-from hostd.jobs.results import stored
 from hostd.store import Store
 from hostd.store.work.purged_tasks import PurgeTaskFiles
 
@@ -81,6 +81,7 @@ class FilePurges:
     async def _finish_results(self, found: Found) -> None:
         """Read the metrics that a host has left unread, while their files still exist."""
         row, readings = found.row, []
+        files = ResultsFiles(self.fs, self.images, READ_WAIT_S)
         try:
             async with asyncio.timeout(READ_WAIT_S) as limit:
                 attempts = await self.store.jobs.attempts(row.id, found.position, limit=-1)
@@ -88,7 +89,7 @@ class FilePurges:
                     # A large array takes longer than the limit, which is for a lack of progress.
                     limit.reschedule(asyncio.get_running_loop().time() + READ_WAIT_S)
                     image = await self.store.attempt_results.of(attempt.container_id)
-                    results = await stored.load(self.fs, self.images, image)
+                    results = (await files.of_saved(image)).head.outline
                     if (reading := await self.rereader.request(row, attempt, results)) is not None:
                         readings.append(reading)
                 for reading in readings:

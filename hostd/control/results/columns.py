@@ -1,4 +1,4 @@
-"""Finds what runs were given: values, arguments, variables, settings and resources. Pure."""
+"""Finds what runs were given: values, arguments, variables and settings. Pure."""
 
 from __future__ import annotations
 
@@ -8,14 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from hostd.control.jobs.job_provenance import options_of
 from hostd.control.results.arguments import arguments_of, differing
 from hostd.control.results.run import Run
 from hostd.jobs.sweeps import program_of_task, values_of
 from hostd.model.jobs import JobProgram
 from hostd.shared.addresses import hide_passwords
 
-RESOURCES: Final = ("--gpus", "--nodes", "--cpu", "--memory")
 PRIVATE_COLUMNS_MAX: Final = 12
 """So many variables, and as many settings, get a column."""
 HIDDEN: Final = "(hidden)"
@@ -47,12 +45,6 @@ def inputs_of(
     _add_private(found, variables, notes)
     _add_private(found, [run.settings for run in runs], notes)
     return found
-
-
-def resources_of(run: Run) -> dict[str, str]:
-    """Return the options that say on what a run has run."""
-    options = options_of(run.row._replace(program=JobProgram()))
-    return {name: options[name] for name in RESOURCES if name in options}
 
 
 def _program(run: Run, blanked: Collection[str]) -> JobProgram:

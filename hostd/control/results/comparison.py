@@ -4,31 +4,42 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
-
-from msgspec.structs import replace
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import BinaryIO, Final
 
 from hostd.clock import Clock
+from hostd.control.jobs.job_provenance import options_of
 from hostd.control.jobs.job_views import Found, task_state
-from hostd.control.results.metrics import AttemptCurve, by_name, continued
+from hostd.control.results import computing
+from hostd.control.results.files import ResultsFiles
 from hostd.control.results.rereading import SAVED_DATA, Rereader
-from hostd.control.results.run import Run, hours_of
+from hostd.control.results.run import Run, Source, hours_of
 from hostd.control.results.settings_files import SettingsFiles
-from hostd.control.results.table import Query, table_of
-from hostd.errors import Error
+from hostd.control.results.table import Query
+from hostd.errors import BlobCorruptError, Error
 from hostd.fs import FileSystem, ImageStore
-from hostd.ids import ImageId, is_guest
+from hostd.fs.durable import storage_errors
+from hostd.ids import is_guest
 from hostd.jobs.hidden_crashes import crash_warning
 from hostd.jobs.job import Job
 from hostd.jobs.results import stored
 from hostd.jobs.results.collector import SERVICE, HostResults, ResultsOf
 from hostd.jobs.results.stored import LOG, Results
+from hostd.jobs.results.summary import ResultsFile
 from hostd.jobs.revisions import form_at
 from hostd.model import VolumeMount
-from hostd.model.job_results import RunComparison
+from hostd.model.job_results import JobScore
+from hostd.model.jobs import JobProgram
 from hostd.peer import Cluster
+from hostd.pool.budget import INPUT_TASK_BYTES
+from hostd.pool.processes import POOL
+from hostd.pool.tasks import Lane
 from hostd.store import Store
 from hostd.store.work.job_records import JobAttemptRow, JobRow
 
@@ -40,11 +51,13 @@ READ_ATTEMPTS_MAX: Final = 20
 AT_ONCE: Final = 16
 ASK_TIMEOUT_S: Final = 3.0
 LOAD_TIMEOUT_S: Final = 20.0
-"""All stored results of one request have this time together."""
+"""A table does without the results that are left, once none have arrived for so long."""
 REREAD_WAIT_S: Final = 2.0
 """A request waits so long for attempts that are read again, and then marks their runs."""
 BEING_READ: Final = "its numbers are not complete yet: hostd is reading its saved log and files"
-CACHED_CURVES_MAX: Final = 5_000
+TRIES: Final = 3
+RESOURCES: Final = ("--gpus", "--nodes", "--cpu", "--memory")
+WORK: Final = "comparing runs"
 CODE: Final = "code"
 VARIABLES: Final = "variables"
 MayRead = Callable[[JobRow, str], Awaitable[bool]]
@@ -54,10 +67,9 @@ MayRead = Callable[[JobRow, str], Awaitable[bool]]
 @dataclass
 class _Request:
     may_read: MayRead
-    until_s: float
+    files: ResultsFiles
     reread_until_s: float | None
     """None: unfinished results are marked, and not read again."""
-    turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(AT_ONCE))
     silent_hosts: set[str] = field(default_factory=set)
     notes: set[str] = field(default_factory=set)
 
@@ -74,12 +86,76 @@ class Comparisons:
     here: HostResults
     rereader: Rereader
     settings_files: SettingsFiles
-    _cache: dict[ImageId, Results] = field(default_factory=dict)
 
-    async def of(self, jobs: Sequence[Found], may_read: MayRead, query: Query) -> RunComparison:
-        """Return the table of some jobs or tasks."""
-        now_s = asyncio.get_running_loop().time()
-        request = _Request(may_read, now_s + LOAD_TIMEOUT_S, now_s + REREAD_WAIT_S)
+    async def table(self, jobs: Sequence[Found], may_read: MayRead, query: Query) -> BinaryIO:
+        """Return an open file with the table of some jobs or tasks, as JSON or as CSV."""
+
+        async def answer(files: ResultsFiles) -> BinaryIO:
+            request = _Request(may_read, files, asyncio.get_running_loop().time() + REREAD_WAIT_S)
+            return await self._written(await self._order(request, jobs, query), jobs[0].row.owner)
+
+        return await self._with_files(LOAD_TIMEOUT_S, answer)
+
+    async def score(self, row: JobRow, may_read: MayRead) -> tuple[JobScore | None, bool]:
+        """Return the score of a job's best run as it is stored, and whether that is final."""
+
+        async def answer(files: ResultsFiles) -> tuple[JobScore | None, bool]:
+            runs, count = await self._runs(Found(row), RUNS_MAX)
+            await self._fill_all(_Request(may_read, files, None), runs)
+            is_final = not any(run.is_incomplete for run in runs)
+            if not any(run.sources for run in runs):
+                return None, is_final
+            best = partial(computing.best_score, runs, is_complete=is_final and len(runs) == count)
+            if computing.is_small(runs):
+                return await asyncio.to_thread(best), is_final
+            lane = Lane(WORK, row.owner)
+            return await POOL.run(best, lane, memory_bytes=INPUT_TASK_BYTES), is_final
+
+        return await self._with_files(ASK_TIMEOUT_S, answer)
+
+    async def _with_files[T](
+        self, timeout_s: float, answer: Callable[[ResultsFiles], Awaitable[T]]
+    ) -> T:
+        """Compute an answer, and begin again if stored results turn out to be gone or damaged."""
+        tries = 0
+        while True:
+            tries += 1
+            files = ResultsFiles(self.fs, self.images, timeout_s)
+            try:
+                return await answer(files)
+            except BlobCorruptError as error:
+                if not (summary_path := error.fields.pop("summary_path", "")):
+                    raise
+                # Without its summary, the blob is checked as a whole, and fetched if need be.
+                await asyncio.to_thread(Path(summary_path).unlink, missing_ok=True)
+                if tries == TRIES:
+                    raise
+            finally:
+                await files.close()
+
+    async def _written(self, order: computing.Order, owner: str) -> BinaryIO:
+        out: BinaryIO = io.BytesIO()
+        if computing.is_small(order.runs, order.query.curves):
+            await asyncio.to_thread(computing.write_table, order, out)
+        else:
+            scratch = os.path.dirname(self.images.cas.scratch_name())
+            write = partial(computing.write_table_to_file, order)
+            with storage_errors(), contextlib.ExitStack() as on_failure:
+                out = on_failure.enter_context(await asyncio.to_thread(_new_file, scratch))
+                await POOL.run(
+                    write,
+                    Lane(WORK, owner),
+                    descriptors=[out.fileno()],
+                    memory_bytes=INPUT_TASK_BYTES,
+                )
+                on_failure.pop_all()
+        out.seek(0)
+        return out
+
+    async def _order(
+        self, request: _Request, jobs: Sequence[Found], query: Query
+    ) -> computing.Order:
+        may_read = request.may_read
         namesakes = await self._namesakes(jobs, request.notes if query.with_namesakes else set())
         namesakes = [row for row in namesakes if await may_read(row, LOG)]
         if query.with_namesakes:
@@ -91,21 +167,19 @@ class Comparisons:
             own, count = await self._runs(found, RUNS_MAX - len(runs))
             runs |= {each.id: each for each in own}
             left_out += count - len(own)
-        await asyncio.gather(*(self._fill(request, run) for run in runs.values()))
+        gathered = list(runs.values())
+        await self._fill_all(request, gathered)
         if left_out:
             request.notes.add(f"{left_out:,} runs after the first {RUNS_MAX:,} are left out")
-        gathered = list(runs.values())
         await self._add_inputs(request, gathered)
-        now_us = self.clock.wall_us()
-        table = await asyncio.to_thread(table_of, gathered, query, request.notes, now_us)
-        return replace(table, total=len(runs) + left_out, namesakes=[e.id for e in namesakes])
-
-    async def as_saved(self, row: JobRow, may_read: MayRead) -> tuple[list[Run], int]:
-        """Return a job's first runs with their stored curves, and how many runs it has."""
-        request = _Request(may_read, asyncio.get_running_loop().time() + ASK_TIMEOUT_S, None)
-        runs, count = await self._runs(Found(row), RUNS_MAX)
-        await asyncio.gather(*(self._fill(request, run) for run in runs))
-        return runs, count
+        return computing.Order(
+            runs=gathered,
+            query=query,
+            notes=request.notes,
+            now_us=self.clock.wall_us(),
+            total=len(runs) + left_out,
+            namesakes=[each.id for each in namesakes],
+        )
 
     async def _namesakes(self, jobs: Sequence[Found], notes: set[str]) -> list[JobRow]:
         """Return the other jobs that have the name and the owner of a whole job, latest first."""
@@ -125,9 +199,11 @@ class Comparisons:
     async def _add_inputs(self, request: _Request, runs: Sequence[Run]) -> None:
         for run in runs:
             run.shows_variables = await request.may_read(run.row, VARIABLES)
+            options = options_of(run.row._replace(program=JobProgram()))
+            run.resources = {name: options[name] for name in RESOURCES if name in options}
         readable = [run for run in runs if await request.may_read(run.row, CODE)]
         try:
-            async with asyncio.timeout_at(request.until_s):
+            async with asyncio.timeout_at(request.files.until_s):
                 await self.settings_files.fill(readable, request.notes)
         except (Error, OSError) as error:
             why = str(error) or "their hosts do not answer"
@@ -136,14 +212,17 @@ class Comparisons:
     async def _runs(self, found: Found, most: int) -> tuple[list[Run], int]:
         """Return the first runs of a job or task, and how many it has."""
         row = found.row
-        job = Job(row, await self.store.jobs.tasks([row.id]))
+        positions = Job(row, []).array.indexes if found.position is None else [found.position]
+        if not (shown := positions[:most]):
+            return [], len(positions)
+        first, last = min(shown), max(shown)
+        job = Job(row, await self.store.jobs.tasks_from(row.id, first, limit=last - first + 1))
         revisions = await self.store.job_actions.revisions(row.id)
         attempts: dict[int, list[JobAttemptRow]] = {}
-        for each in await self.store.jobs.attempts(row.id, found.position, limit=ATTEMPTS_MAX):
+        for each in await self.store.jobs.attempts(row.id, first, limit=ATTEMPTS_MAX, last=last):
             attempts.setdefault(each.position, []).append(each)
-        positions = job.array.indexes if found.position is None else [found.position]
         runs = []
-        for position in positions[:most]:
+        for position in shown:
             own = attempts.get(position, [])
             form = form_at(row, revisions, own[-1]) if own else row.of_task(position)
             state = task_state(job, position) if row.terms.array else row.status.state
@@ -153,19 +232,29 @@ class Comparisons:
                 runs[-1].has_crashed = True
         return runs, len(positions)
 
+    async def _fill_all(self, request: _Request, runs: Sequence[Run]) -> None:
+        waiting = iter(runs)
+
+        async def work() -> None:
+            for run in waiting:
+                await self._fill(request, run)
+
+        # All workers end before the request's files are deleted, even if one of them fails.
+        workers = (work() for _ in runs[:AT_ONCE])
+        for failure in await asyncio.gather(*workers, return_exceptions=True):
+            if failure is not None:
+                raise failure
+
     async def _fill(self, request: _Request, run: Run) -> None:
-        async with request.turns:
-            for attempt in run.attempts:
-                if is_guest(attempt.host_id):
-                    await self._add_price(run, attempt)
-                if attempt.number > run.attempts[-1].number - READ_ATTEMPTS_MAX:
-                    await self._add_results(request, run, attempt)
-                else:
-                    request.notes.add(f"only a run's last {READ_ATTEMPTS_MAX} attempts are read")
-        of_other_ranks = [each for ranks in run.other_ranks.values() for each in ranks.values()]
-        for curves in (*run.curves.values(), *of_other_ranks):
-            curves[:] = continued(curves, is_resumable=run.row.terms.is_resumable)
-        if run.attempts and not run.curves and (note := _unread_places(run.row)):
+        for attempt in run.attempts:
+            if is_guest(attempt.host_id):
+                await self._add_price(run, attempt)
+            if attempt.number > run.attempts[-1].number - READ_ATTEMPTS_MAX:
+                await self._add_results(request, run, attempt)
+            else:
+                request.notes.add(f"only a run's last {READ_ATTEMPTS_MAX} attempts are read")
+        has_curves = any(each.allowed & each.file.head.curve_accesses for each in run.sources)
+        if run.attempts and not has_curves and (note := _unread_places(run.row)):
             request.notes.add(note)
 
     async def _add_price(self, run: Run, attempt: JobAttemptRow) -> None:
@@ -177,43 +266,35 @@ class Comparisons:
 
     async def _add_results(self, request: _Request, run: Run, attempt: JobAttemptRow) -> None:
         try:
-            results = await self._present(request, attempt) or await self._saved(request, attempt)
-            results = await self._finished(request, run, attempt, results)
+            file = await self._present(request, attempt) or await self._saved(request, attempt)
+            file = await self._finished(request, run, attempt, file)
         except (Error, OSError) as error:
             why = str(error) or "their hosts do not answer"
             run.warnings.append(f"the results of attempt {attempt.number} cannot be read: {why}")
             run.is_incomplete = True
             return
-        needed = {each.access for each in results.curves} | {each for each, _ in results.notes}
-        allowed = {each for each in needed if await request.may_read(run.row, each)}
-        if allowed != needed:
+        head = file.head
+        needed = head.curve_accesses | {access for access, _ in head.outline.notes}
+        accesses = needed | head.line_accesses
+        allowed = frozenset([each for each in accesses if await request.may_read(run.row, each)])
+        if not needed <= allowed:
             request.notes.add("metrics from files that you may not read are left out")
-        run.warnings += [text for access, text in results.notes if access in allowed]
-        for access, line in results.unread:
-            if await request.may_read(run.row, access):
-                run.unread.append(line)
-        rank = attempt.rank if run.row.terms.nodes > 1 else None
-        earlier = (e for e in run.attempts if e.number < attempt.number and not e.rank)
-        earlier_s = sum(hours_of(each, attempt.started_at_us) for each in earlier) * 3_600
-        origin_s = attempt.started_at_us / 1e6 - earlier_s
-        for name, curves in by_name([e for e in results.curves if e.access in allowed]).items():
-            known = run.curves.setdefault(name, [])
-            # In a gang, the lowest rank that reports a metric gives its values and the score.
-            if known and known[-1].attempt == attempt.number:
-                known = run.other_ranks.setdefault(name, {}).setdefault(attempt.rank, [])
-            known += [AttemptCurve(attempt.number, each, rank, origin_s) for each in curves]
+        run.warnings += [text for access, text in head.outline.notes if access in allowed]
+        if allowed & (head.curve_accesses | head.line_accesses):
+            run.sources.append(Source(attempt, file, allowed))
 
     async def _finished(
-        self, request: _Request, run: Run, attempt: JobAttemptRow, results: Results
-    ) -> Results:
+        self, request: _Request, run: Run, attempt: JobAttemptRow, file: ResultsFile
+    ) -> ResultsFile:
         """Have unfinished results read to their end, and mark the run if that takes a while."""
+        results = file.head.outline
         if request.reread_until_s is None:
             if attempt.began_at_us and not (results.is_whole or SAVED_DATA in results.read_from):
                 run.is_incomplete = True
-            return results
+            return file
         work = await self.rereader.request(run.row, attempt, results)
         if work is None:
-            return results
+            return file
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(request.reread_until_s):
                 await work.ended.wait()
@@ -223,9 +304,9 @@ class Comparisons:
         run.warnings.append(BEING_READ)
         if work.problem and await request.may_read(run.row, stored.HOME):
             run.warnings.append(f"the last reading has failed, and is repeated: {work.problem}")
-        return results
+        return file
 
-    async def _present(self, request: _Request, attempt: JobAttemptRow) -> Results | None:
+    async def _present(self, request: _Request, attempt: JobAttemptRow) -> ResultsFile | None:
         """Return what the host of a running attempt has read, if it has anything."""
         host_id = attempt.host_id
         if attempt.ended_at_us or host_id in request.silent_hosts:
@@ -243,19 +324,15 @@ class Comparisons:
             request.silent_hosts.add(host_id)
             request.notes.add("a host does not answer, so its runs are shown as last saved")
             return None
-        return None if results.is_empty else results
+        return None if results.is_empty else await request.files.of_running(results)
 
-    async def _saved(self, request: _Request, attempt: JobAttemptRow) -> Results:
+    async def _saved(self, request: _Request, attempt: JobAttemptRow) -> ResultsFile:
         image = await self.store.attempt_results.of(attempt.container_id)
-        if image is None:
-            return Results()
-        cache = self._cache
-        if (results := cache.get(image)) is None:
-            async with asyncio.timeout_at(request.until_s):
-                results = cache[image] = await stored.load(self.fs, self.images, image)
-            while sum(len(each.curves) + 1 for each in cache.values()) > CACHED_CURVES_MAX:
-                del cache[next(iter(cache))]
-        return results
+        return await request.files.of_saved(image)
+
+
+def _new_file(directory: str) -> BinaryIO:
+    return TemporaryFile(dir=directory)
 
 
 def _unread_places(row: JobRow) -> str:

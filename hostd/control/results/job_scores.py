@@ -8,19 +8,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from hostd.control.results.choosing import Wanted
 from hostd.control.results.comparison import Comparisons, MayRead
-from hostd.control.results.ranking import rank_runs
-from hostd.control.results.run import Run
+from hostd.errors import BlobCorruptError
+from hostd.log import get_logger
 from hostd.model.job_results import JobScore, JobScores
+from hostd.pool.tasks import TaskLostError, TaskMemoryError
 from hostd.store.work.job_records import JobRow
+
+log = get_logger(__name__)
 
 JOBS_MAX: Final = 200
 BUDGET_S: Final = 2.0
 """After this time, a request begins with no further job."""
 UNSETTLED_S: Final = 30.0
 """A score from incomplete results is remembered for so long."""
-REMEMBERED_MAX: Final = 20_000
+REMEMBERED_MAX: Final = 10_000
+"""An entry takes less than 1 KiB, because names have limits."""
 
 
 class _Known(NamedTuple):
@@ -65,23 +68,11 @@ class ListedScores:
             rights[access] = await may_read(job, access)
             return rights[access]
 
-        runs, count = await self.comparisons.as_saved(row, recorded)
-        is_settled = not any(run.is_incomplete for run in runs)
-        is_complete = is_settled and len(runs) == count
-        score = await asyncio.to_thread(_best, runs, is_complete=is_complete)
-        until_s = math.inf if is_settled else asyncio.get_running_loop().time() + UNSETTLED_S
+        try:
+            score, is_final = await self.comparisons.score(row, recorded)
+        except (BlobCorruptError, TaskLostError, TaskMemoryError) as error:
+            # The other jobs of the list keep their scores, and job compare tells the cause.
+            log.warning("a job's score cannot be computed", job=row.id, why=error.text)
+            score, is_final = None, False
+        until_s = math.inf if is_final else asyncio.get_running_loop().time() + UNSETTLED_S
         return _Known(score, rights, until_s)
-
-
-def _best(runs: Sequence[Run], *, is_complete: bool) -> JobScore | None:
-    scores = rank_runs(runs, Wanted())
-    at = next(iter(scores.ranks()), None)
-    if at is None or scores.ranking is None or (score := scores.of_runs[at]) is None:
-        return None
-    return JobScore(
-        id=runs[at].row.id,
-        run=runs[at].name,
-        metric=score.metric,
-        value=score.value,
-        is_doubtful=bool(scores.ranking.warnings) or not is_complete,
-    )

@@ -6,13 +6,15 @@ import math
 import posixpath
 import re
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Literal, NamedTuple, get_args
 
 from msgspec.structs import replace
 
 from hostd.jobs.results.axes import translated
 from hostd.jobs.results.names import goal_of, split_of, with_split
-from hostd.jobs.results.stored import StoredCurve, pack_points, unpack_points
+from hostd.jobs.results.stored import StoredCurve, Traces, pack_points, unpack_points
+from hostd.jobs.results.summary import deferred
 from hostd.model.job_results import MetricCurve, RunMetric, SourceKind
 
 _KINDS = get_args(SourceKind)
@@ -35,31 +37,43 @@ def by_name(curves: Sequence[StoredCurve]) -> dict[str, list[StoredCurve]]:
     curves = [_with_hydra_run(each) for each in curves]
     groups: dict[str, list[StoredCurve]] = {}
     with_steps = {each.name for each in curves if each.axis}
+    writers_of: dict[tuple[str, str], set[str]] = {}
+    for each in curves:
+        writers_of.setdefault((each.name, each.kind), set()).add(_writer(each))
     for each in curves:
         part, name = split_part(each.name)
         if each.axis:  # Keras writes the same names to the directories train and validation.
-            stem = posixpath.splitext(posixpath.basename(_writer(each)))[0]
-            name = with_split(
-                split_of(stem) if stem.isalpha() and _has_twin(each, curves) else "", name
-            )
+            if len(writers_of[each.name, each.kind]) > 1:
+                stem = posixpath.splitext(posixpath.basename(_writer(each)))[0]
+                name = with_split(split_of(stem) if stem.isalpha() else "", name)
         elif each.name in with_steps:
             name = f"final/{name}"
         groups.setdefault(part + name, []).append(each)
     named: dict[str, list[StoredCurve]] = {}
     for name, group in groups.items():
+        if len(group) == 1:
+            named.setdefault(name, []).extend(group)
+            continue
         if len(group) == 2:  # A file goes before the log, unless it has only a part of the points.
             most = max((each.count for each in group if each.kind != "log"), default=0)
             group[:] = [each for each in group if each.kind != "log" or each.count > most]
         kind = min((each.kind for each in group), key=_KINDS.index)
         chosen = [each for each in group if each.kind == kind]
-        if len({(each.last, each.packed) for each in chosen}) == 1:
-            del chosen[1:]  # They are copies.
+        if _are_copies(chosen):
+            del chosen[1:]
         writers = {_writer(each) for each in chosen}
         common = _shared_directory_length(writers)
         for each in sorted(chosen, key=lambda each: each.last[0]):
             prefix = f"{_writer(each)[common:]}/" if len(writers) > 1 else ""
             named.setdefault(prefix.join(split_part(name)), []).append(each)
     return named
+
+
+def _are_copies(curves: Sequence[StoredCurve]) -> bool:
+    """Return whether there are several curves, all with the same points."""
+    if len(curves) == 1 or len({each.last for each in curves}) > 1:
+        return False
+    return len({each.traces().packed for each in curves}) == 1
 
 
 def _shared_directory_length(paths: set[str]) -> int:
@@ -71,6 +85,7 @@ def _shared_directory_length(paths: set[str]) -> int:
     return length
 
 
+@lru_cache(4_096)
 def split_part(name: str) -> tuple[str, str]:
     """Return the prefix of one of Hydra's runs within a job, such as ``#2/``, and the rest."""
     found = re.match(r"#\w+/", name)
@@ -85,11 +100,6 @@ def _with_hydra_run(curve: StoredCurve) -> StoredCurve:
 def _writer(curve: StoredCurve) -> str:
     """To TensorBoard, all event files of a directory are one run."""
     return posixpath.dirname(curve.source) if curve.kind == "events" else curve.source
-
-
-def _has_twin(curve: StoredCurve, curves: Sequence[StoredCurve]) -> bool:
-    namesakes = (each for each in curves if (each.name, each.kind) == (curve.name, curve.kind))
-    return any(_writer(each) != _writer(curve) for each in namesakes)
 
 
 def continued(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[AttemptCurve]:
@@ -114,31 +124,35 @@ def continued(curves: Sequence[AttemptCurve], *, is_resumable: bool) -> list[Att
         if 0 < shift < 1e18:
             curve = _shifted(curve, shift)
         elif curve.axis == "epoch" and _counts_steps_anew(first, curve):
-            curve = replace(curve, epoch_ends=b"")
+            curve = _without_epochs(curve)
         placed.append(each._replace(curve=curve))
     return placed
 
 
 def _counts_steps_anew(first: StoredCurve, later: StoredCurve) -> bool:
     """Return whether a later attempt has reached a later epoch with no more steps."""
-    old, new = unpack_points(first.epoch_ends)[:2], unpack_points(later.epoch_ends)[:2]
+    old, new = (unpack_points(each.traces().epoch_ends)[:2] for each in (first, later))
     return bool(old and new) and new[-1][1] > old[-1][1] and new[-1][0] <= old[-1][0]
+
+
+def _without_epochs(curve: StoredCurve) -> StoredCurve:
+    return deferred(curve, lambda _: curve.traces()._replace(epoch_ends=b""))
 
 
 def _shifted(curve: StoredCurve, shift: float) -> StoredCurve:
     def moved(point: tuple[float, float]) -> tuple[float, float]:
         return point[0] + shift, point[1]
 
+    def moved_traces(_: int) -> Traces:
+        return Traces(*(pack_points(map(moved, unpack_points(each))) for each in curve.traces()))
+
     return replace(
-        curve,
+        deferred(curve, moved_traces),
         first_step=curve.first_step + shift,
         last=moved(curve.last),
         lowest=curve.lowest and moved(curve.lowest),
         highest=curve.highest and moved(curve.highest),
         nan_step=None if curve.nan_step is None else curve.nan_step + shift,
-        packed=pack_points(map(moved, curve.points())),
-        times=pack_points(map(moved, unpack_points(curve.times))),
-        epoch_ends=pack_points(map(moved, unpack_points(curve.epoch_ends))),
     )
 
 
@@ -188,7 +202,8 @@ def _value(point: tuple[float, float]) -> float:
 
 def drawn_curve(found: AttemptCurve) -> MetricCurve:
     """Return a curve with its points."""
-    points = found.curve.points()
+    traces = found.curve.traces()
+    points = unpack_points(traces.packed)
     steps = [step for step, _ in points]
     return MetricCurve(
         attempt=found.attempt,
@@ -198,17 +213,17 @@ def drawn_curve(found: AttemptCurve) -> MetricCurve:
         steps=steps,
         values=[value for _, value in points],
         rank=found.rank,
-        other_axes=_other_axes(found, steps),
+        other_axes=_other_axes(found, traces, steps),
     )
 
 
-def _other_axes(found: AttemptCurve, steps: list[float]) -> dict[str, list[float]]:
+def _other_axes(found: AttemptCurve, traces: Traces, steps: list[float]) -> dict[str, list[float]]:
     curve = found.curve
-    marks = {"seconds": [(at, time - found.origin_s) for at, time in unpack_points(curve.times)]}
+    marks = {"seconds": [(at, time - found.origin_s) for at, time in unpack_points(traces.times)]}
     if curve.axis == "step":
-        marks["epoch"] = unpack_points(curve.epoch_ends)
+        marks["epoch"] = unpack_points(traces.epoch_ends)
     elif curve.axis == "epoch":
-        marks["step"] = [(epoch, step) for step, epoch in unpack_points(curve.epoch_ends)]
+        marks["step"] = [(epoch, step) for step, epoch in unpack_points(traces.epoch_ends)]
     axes = {}
     for axis, own in marks.items():
         places = translated(steps, own)

@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from hostd.control.results.choosing import RunCurves
 from hostd.control.results.metrics import AttemptCurve, current
+from hostd.jobs.results.summary import ResultsFile
 from hostd.jobs.results.unread import UnreadLine
 from hostd.model.jobs import JobState
 from hostd.store.work.job_records import JobAttemptRow, JobRow
+
+
+class Source(NamedTuple):
+    """The results of one of a run's attempts."""
+
+    attempt: JobAttemptRow
+    file: ResultsFile
+    allowed: frozenset[str]
+    """The caller may see the curves and lines of these accesses."""
 
 
 @dataclass
@@ -35,6 +46,10 @@ class Run:
     shows_variables: bool = False
     settings: dict[str, str] | None = None
     """The values in its configuration files. None: they are not read for this caller."""
+    resources: dict[str, str] = field(default_factory=dict)
+    """The options that say on what it has run."""
+    sources: list[Source] = field(default_factory=list)
+    """``computing.with_curves`` fills ``curves``, ``other_ranks`` and ``unread`` from these."""
 
     @property
     def id(self) -> str:

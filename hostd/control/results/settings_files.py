@@ -18,6 +18,7 @@ from hostd.errors import InvalidError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.versions.compare import content_digest
 from hostd.fs.versions.patching import view_of
+from hostd.idle.caches import ExpiringCache
 from hostd.ids import Digest, ImageId
 from hostd.runner.text_decoding import decode
 
@@ -40,7 +41,7 @@ class SettingsFiles:
 
     images: ImageStore
     fs: FileSystem
-    _listings: dict[_Code, dict[str, Node]] = field(default_factory=dict)
+    _listings: ExpiringCache[_Code, dict[str, Node]] = field(default_factory=ExpiringCache)
 
     async def fill(self, runs: Sequence[Run], notes: set[str]) -> None:
         """Give runs their ``settings``. Raises Error or OSError."""
@@ -92,7 +93,7 @@ class SettingsFiles:
             files = {p: e for p, e in files.items() if not f"{directory}/{p}/".startswith(withheld)}
             if len(self._listings) >= CODES_MAX:
                 del self._listings[next(iter(self._listings))]
-            self._listings[code] = files
+        self._listings[code] = files  # This also keeps a known listing from expiring.
         return files
 
     def _add_layer(self, files: dict[str, Node], layer: ImageId, directory: str) -> None:

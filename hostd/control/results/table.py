@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import csv
-import io
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, TextIO
 
 from msgspec.structs import replace
 
 from hostd.control.results.arguments import differing
 from hostd.control.results.choosing import Wanted
-from hostd.control.results.columns import inputs_of, resources_of
+from hostd.control.results.columns import inputs_of
 from hostd.control.results.groups import groups_of
 from hostd.control.results.metrics import drawn_curve, metric_of, nan_warnings
 from hostd.control.results.ranking import close_means, incomplete_mean, rank_runs
 from hostd.control.results.run import Run, hours_of
 from hostd.control.results.scores import Scores
-from hostd.control.usage.accounting import as_text_cell
 from hostd.jobs.results.names import goal_of, importance, is_same_metric
 from hostd.model.job_results import ComparedRun, MetricInfo, RunComparison, RunMetric
+from hostd.shared.csv_cells import as_text_cell
 
 DRAWN_RUNS_MAX: Final = 100
 DRAWN_RANKS_MAX: Final = 32
@@ -35,10 +34,13 @@ class Query(NamedTuple):
     """So many metrics come with their points: the one that ranks, and the first of the others."""
     mean_over: Sequence[str] = ()
     with_namesakes: bool = False
+    is_csv: bool = False
 
 
-def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) -> RunComparison:
-    """Return the runs in their order, with their scores and ranks."""
+def table_of(
+    runs: Sequence[Run], query: Query, notes: set[str], now_us: int
+) -> tuple[RunComparison, Iterable[ComparedRun]]:
+    """Return a table without its items, and those in their order, which are made on demand."""
     wanted = [Wanted.parse(text) for text in query.texts]
     asked = wanted[0] if wanted else Wanted()
     scores = rank_runs(runs, asked, is_averaged=bool(query.mean_over))
@@ -54,23 +56,27 @@ def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) ->
     if query.curves and len(runs) > DRAWN_RUNS_MAX:
         notes.add(f"only the best {DRAWN_RUNS_MAX} runs come with their curves")
     best = sorted(range(len(runs)), key=lambda at: ranks.get(at, len(runs)))[:DRAWN_RUNS_MAX]
-    given = [own | resources_of(run) for run, own in zip(runs, inputs_of(runs, notes), strict=True)]
+    given = [own | run.resources for run, own in zip(runs, inputs_of(runs, notes), strict=True)]
     titles = differing(given)
-    items = []
-    for at, run in enumerate(runs):
+
+    def item_at(at: int) -> ComparedRun:
+        run = runs[at]
         arguments = {title: given[at][title] for title in titles if title in given[at]}
         item = _item(run, arguments, shown, drawn if at in best else [], now_us)
         if len(runs) == 1:
             item.metrics.update(_with_other_ranks(run, item.metrics, notes))
-        items.append(replace(item, score=scores.of_runs[at], rank=ranks.get(at)))
+        return replace(item, score=scores.of_runs[at], rank=ranks.get(at))
+
+    # The item of a single run is made at once, because it may add a note.
+    items = [item_at(0)] if len(runs) == 1 else map(item_at, range(len(runs)))
     groups = groups_of(runs, scores, query.mean_over, notes) if query.mean_over else []
     ranking = scores.ranking
     if ranking is not None:
         doubts = [*incomplete_mean(groups), *close_means(groups)]
         ranking = replace(ranking, warnings=[*doubts, *ranking.warnings])
-    return RunComparison(
-        items=items,
-        total=len(items),
+    table = RunComparison(
+        items=[],
+        total=len(runs),
         arguments=titles,
         metrics=metrics,
         notes=sorted(notes),
@@ -78,6 +84,7 @@ def table_of(runs: Sequence[Run], query: Query, notes: set[str], now_us: int) ->
         groups=groups,
         unmatched=[each.text for each in wanted if not any(map(each.matches, shown))],
     )
+    return table, items
 
 
 def _item(
@@ -174,13 +181,11 @@ def _has_curve(run: Run, name: str) -> bool:
     return len(curves) > 1 or any(each.last[0] != each.first_step for each in curves)
 
 
-def as_csv(table: RunComparison) -> str:
-    """Return the table as RFC 4180 has it. No name or argument can be taken for a formula."""
-    text = io.StringIO()
+def write_csv(table: RunComparison, items: Iterable[ComparedRun], text: TextIO) -> None:
+    """Write the table as RFC 4180 has it. No name or argument can be taken for a formula."""
     writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
-    for cells in _group_rows(table) if table.groups else _run_rows(table):
+    for cells in _group_rows(table) if table.groups else _run_rows(table, items):
         writer.writerow(as_text_cell(each) if isinstance(each, str) else each for each in cells)
-    return text.getvalue()
 
 
 def _group_rows(table: RunComparison) -> Iterator[Sequence[object]]:
@@ -192,7 +197,7 @@ def _group_rows(table: RunComparison) -> Iterator[Sequence[object]]:
         yield [*map(each.arguments.get, titles), metric, *figures, " ".join(each.runs)]
 
 
-def _run_rows(table: RunComparison) -> Iterator[Sequence[object]]:
+def _run_rows(table: RunComparison, items: Iterable[ComparedRun]) -> Iterator[Sequence[object]]:
     titles = ["id", "run", "state", "finished", *table.arguments]
     metrics = sorted(table.metrics, key=lambda each: importance(each.name))
     for metric in metrics:
@@ -201,7 +206,7 @@ def _run_rows(table: RunComparison) -> Iterator[Sequence[object]]:
             titles.append(f"best {metric.name}")
     titles += ["run_s", "gpu_hours", "core_hours", "dollars", "warnings"]
     yield [*titles, "rank", "score", "score_metric"]
-    for run in table.items:
+    for run in items:
         cells: list[object] = [run.id, run.name, run.state, "yes" if run.is_finished else "no"]
         cells += [run.arguments.get(name) for name in table.arguments]
         for metric in metrics:

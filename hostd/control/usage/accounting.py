@@ -16,6 +16,7 @@ from hostd.errors import InvalidError
 from hostd.model.served_models import ModelUsageReport
 from hostd.model.usage import UsageReport, UsageRow
 from hostd.runtime.meter import Meter
+from hostd.shared.csv_cells import as_text_cell
 from hostd.shared.units import DAY, parse_duration, round_up
 from hostd.store import Store
 from hostd.store.lab.accounting import DAY_US, KEYS
@@ -23,7 +24,6 @@ from hostd.store.lab.accounting import DAY_US, KEYS
 EPOCH = date(1970, 1, 1)
 SINCE_DEFAULT = "4w"
 HOURS = ("gpu_hours_held", "gpu_hours_used", "core_hours_held", "core_hours_used")
-_FORMULA = re.compile(r"\s*[=+\-@＝＋－＠]|[\t\r\n]")  # noqa: RUF001 - spreadsheets take the wide ones too
 
 
 async def report(
@@ -102,11 +102,6 @@ def _day(name: str, text: str) -> date:
             f"{name} is {text[:40]!r}, which is no day",
             hint="write it as 2026-03-02; --since also takes days or weeks: 7d, 4w",
         ) from None
-
-
-def as_text_cell(text: str) -> str:
-    """Return a text that no spreadsheet takes for a formula."""
-    return "'" + text if _FORMULA.match(text) else text
 
 
 def as_csv(usage: UsageReport | ModelUsageReport, columns: Sequence[str] = HOURS) -> str:

@@ -175,6 +175,7 @@ def with_split(split: str, name: str) -> str:
     return f"{split}_{name}"
 
 
+@lru_cache(4_096)
 def importance(name: str) -> tuple[int, int, str]:
     """Return a key that sorts the main losses first, then scores, and then all else."""
     words = [word for word in words_of(name) if word not in (*_SPLITS, "total", "epoch")]

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Iterable
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
 from hostd.errors import InvalidError
-from hostd.fs import FileSystem, ImageStore, Tree
+from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.tree import blob_file, directory, small_file
 from hostd.ids import ImageId
 from hostd.jobs.results.series import SERIES_MAX, Series
@@ -30,6 +30,14 @@ FILES: Final = "files"
 HOME: Final = "home"
 _FILE: Final = b"results"
 _POINT = struct.Struct("<dd")
+
+
+class Traces(NamedTuple):
+    """The bulk of a curve. ``StoredCurve`` explains these fields."""
+
+    packed: bytes
+    times: bytes
+    epoch_ends: bytes
 
 
 class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
@@ -67,9 +75,13 @@ class StoredCurve(msgspec.Struct, frozen=True, kw_only=True):
     epoch_ends: bytes = b""
     """Some steps of its source with their epochs, packed like the points."""
 
+    def traces(self) -> Traces:
+        """Return the packed fields. A curve from a summary has them only through this method."""
+        return Traces(self.packed, self.times, self.epoch_ends)
+
     def points(self) -> list[tuple[float, float]]:
         """Return the step and the value of each point."""
-        return unpack_points(self.packed)
+        return unpack_points(self.traces().packed)
 
 
 class Results(msgspec.Struct, frozen=True):
@@ -142,21 +154,32 @@ def save(images: ImageStore, results: Results) -> ImageId:
     return images.save(Tree(directory(children={_FILE: node})), ImageConfig())
 
 
-async def load(fs: FileSystem, images: ImageStore, image: ImageId | None) -> Results:
-    """Return stored results, which any host may have. Raises Error or OSError."""
-    if image is None:
-        return Results()
-    if image == NO_RESULTS:
-        return Results(read_from=[FILES, LOG])
+def decode(encoded: bytes) -> Results:
+    """Return the results that ``save`` has encoded. Raises InvalidError."""
+    try:
+        return msgspec.msgpack.decode(encoded, type=Results)
+    except msgspec.DecodeError as error:
+        raise InvalidError(f"the stored results are damaged: {error}") from None
+
+
+async def fetch(fs: FileSystem, images: ImageStore, image: ImageId) -> Node:
+    """Bring stored results to this host, and return their file. Raises Error or OSError."""
     await fs.have_index(image)
     node = await asyncio.to_thread(lambda: images.open_index(image).to_tree().lookup(b"/" + _FILE))
     if node is None or node.size > BYTES_MAX:
         raise InvalidError(f"{image} holds no results")
-    data = node.inline or b""
     if node.digest is not None:
         await fs.have_blob(node.digest)
-        data = await asyncio.to_thread(images.cas.read, node.digest)
-    try:
-        return msgspec.msgpack.decode(data, type=Results)
-    except msgspec.DecodeError as error:
-        raise InvalidError(f"the results in {image} are damaged: {error}") from None
+    return node
+
+
+async def load(fs: FileSystem, images: ImageStore, image: ImageId | None) -> Results:
+    """Return stored results with all their points. Raises Error or OSError."""
+    if image is None:
+        return Results()
+    if image == NO_RESULTS:
+        return Results(read_from=[FILES, LOG])
+    node = await fetch(fs, images, image)
+    if node.digest is None:
+        return decode(node.inline or b"")
+    return decode(await asyncio.to_thread(images.cas.read, node.digest))

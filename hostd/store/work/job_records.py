@@ -378,16 +378,20 @@ class JobRecords:
         return await self._attempts(f"{where} ORDER BY container_id DESC LIMIT ?", limit)
 
     async def attempts(
-        self, job_id: str, position: int | None = None, *, limit: int = 200
+        self, job_id: str, position: int | None = None, *, limit: int = 200, last: int | None = None
     ) -> list[JobAttemptRow]:
-        """Of a job or one task, oldest first; beyond the limit first those without success."""
+        """Of a job or one task, oldest first; beyond the limit first those without success.
+
+        With ``last``, it returns those of the tasks from ``position`` to that one.
+        """
         found = await self._attempts(
-            "job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
+            "job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?4, ?2, 1e18)"
             " ORDER BY ended_at_us > 0, outcome = 'succeeded', position, number DESC, rank"
             " LIMIT ?3",
             job_id,
             position,
             limit,
+            last,
         )
         return sorted(found, key=lambda each: (each.position, each.number, each.rank))
 

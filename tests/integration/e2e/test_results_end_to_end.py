@@ -9,6 +9,8 @@ import signal
 import pytest
 
 from hostd.errors import PermissionDeniedError
+from hostd.ids import hex_of
+from hostd.jobs.results.summary import read_head
 from tests.cluster.lab import wait_for
 from tests.support.job_users import User
 from tests.support.workspaces import created, workspace_lab
@@ -144,6 +146,41 @@ def test_settings_are_decoded_by_their_mark_or_else_named_in_a_note(ada):
 @pytest.mark.parametrize("words", [("job", "list"), ("work",)])
 def test_a_list_of_past_work_has_the_best_score(ada, grown, words):
     assert "val_acc=0.83 " in ada.run(*words, "--all").stdout.replace("\n", " ")
+
+
+WIDE = """BEGIN {
+    f = "metrics.csv"; printf "step,val_acc" >f; for (m = 0; m < 199; m++) printf ",acc_%d", m >f
+    for (i = 1; i <= 400; i++) {
+        printf "\\n%d,%f", i, top * i / 400 >f; for (m = 0; m < 199; m++) printf ",%d", m + i >f
+    }
+    print "" >f
+}"""
+
+
+@pytest.fixture(scope="module")
+def wide(ada):
+    """Two runs with all the curves that a run may have. Drawing them is work for the pool."""
+    (ada.directory / "wide.awk").write_text(WIDE)
+    words = ("awk", "-v", "top={top}", "-f", "wide.awk")
+    return ada.finish("--name", "wide", "--each", "top=0.5,0.75", *words)
+
+
+def test_a_large_table_comes_whole_from_the_pool(ada, wide):
+    runs = ada.json("job", "compare", "wide", "--curves")["items"]
+    assert [(run["rank"], run["score"]["value"]) for run in runs] == [(2, 0.5), (1, 0.75)]
+    assert runs[1]["metrics"]["acc_198"]["curves"][0]["values"] == list(range(199, 599))
+
+
+def test_damaged_points_give_a_warning_and_leave_the_other_runs(lab, ada, wide):
+    runs_of(ada, wide.object_id)
+    summaries = (lab.host.data_dir / "images").glob("*.summary")
+    head = next(e for e in map(read_head, map(str, summaries)) if e.curve_count == 200)
+    digest = hex_of(head.blob)
+    (lab.host.data_dir / "cas/objects" / digest[:2] / digest[2:]).write_bytes(bytes(100))
+    runs = sorted(runs_of(ada, wide.object_id), key=lambda run: len(run["metrics"]))
+    assert [len(run["metrics"]) for run in runs] == [0, 200]
+    assert "the results of attempt 1 cannot be read" in runs[0]["warnings"][0]
+    ada.run("-y", "job", "purge", "wide")
 
 
 def test_curves_appear_while_a_job_runs_and_attempts_are_told_apart(lab, ada):
