@@ -65,15 +65,13 @@ async def without_passwords(
         credentials.add("password", each.encode(), "the password of an address")
     tree, config = await layers.tree(image), await layers.config(image)
     below = (await layers.tree(base)).root if base is not None else None
-    files = await asyncio.to_thread(lambda: dict(_new_files(below, tree.root)))
-    listed = [
-        n for path, n in files.items() if _OF_INSTALLER.search(path) and not is_of_package(path)
-    ]
+    listed = await asyncio.to_thread(lambda: list(_new_files_of_installers(below, tree.root)))
     await layers.fetch_files(listed)
     for node in listed:
         credentials.add_passwords(passwords_of(await asyncio.to_thread(layers.content, node)))
     changed: dict[bytes, Node] = {}
     if not credentials.is_empty:
+        files = await asyncio.to_thread(lambda: dict(_new_files(below, tree.root)))
         await layers.fetch_files(files.values())
         changed = await asyncio.to_thread(_cleaned_files, layers, files, credentials)
     cleaned = _cleaned_config(config, credentials)
@@ -104,8 +102,28 @@ def _brings_installers_files(step: PlannedStep) -> bool:
     )
 
 
-def _new_files(below: Node | None, root: Node) -> Iterator[tuple[bytes, Node]]:
-    for path, _, node in changed_files(below, root):
+def _new_files_of_installers(below: Node | None, root: Node) -> Iterator[Node]:
+    """Yield the new files in which an installer may have left an address.
+
+    Every build of a project comes here, so the many files of its packages get only a glance.
+    """
+    directories = [(b"", below, root)]
+    for path, old, new in directories:
+        in_package = is_of_package(path + b"/")
+        for name, child in new.children.items():
+            if in_package and not child.children and name != b"direct_url.json":
+                continue
+            before, at = old and old.children.get(name), path + b"/" + name
+            if child is before:
+                continue
+            if child.children:
+                directories.append((at, before, child))
+            elif _OF_INSTALLER.search(at) and not is_of_package(at):
+                yield from (node for _, node in _new_files(before, child, at))
+
+
+def _new_files(below: Node | None, root: Node, top: bytes = b"") -> Iterator[tuple[bytes, Node]]:
+    for path, _, node in changed_files(below, root, top):
         if node is not None and stat.S_ISREG(node.mode) and node.size <= FILE_BYTES_MAX:
             yield path, node
 
