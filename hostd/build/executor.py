@@ -240,7 +240,7 @@ class Executor:
     ) -> Tree:
         if (args := installer_args(order)) is not None:
             changed = msgspec.structs.replace(order, args=args)
-            tree = await self._install(changed, site, output, attempt)
+            tree = await self._install(changed, allocation, site, output, attempt)
             if tree is not None:
                 return tree
             await allocation.reset()
@@ -249,6 +249,7 @@ class Executor:
     async def _install(
         self,
         order: StepOrder,
+        allocation: Allocation,
         site: Site,
         output: OutputSink,
         attempt: Callable[[StepOrder, Installation], Awaitable[Tree]],
@@ -259,8 +260,9 @@ class Executor:
             output.line("stderr", f"hostd: {text}".encode(), self._clock.wall_us())
 
         why = "the build was begun by code in a container"
-        if order.shares_packages:
+        for is_afresh in (False, True) if order.shares_packages else ():
             async with self._wheels.serve(order, site, say) as installation:
+                installation.is_afresh = is_afresh
                 try:
                     tree = await attempt(order, installation)
                     if installation.why_not is None:
@@ -272,6 +274,10 @@ class Executor:
                     if installation.why_not is None and not installation.has_added:
                         raise
                     why = installation.why_not or "the installer failed while files were left out"
+            if is_afresh or not installation.wants_fresh_start:
+                break
+            say(f"installing without the previous environment: {why}")
+            await allocation.reset()
         say(f"installing without the wheel store: {why}")
         return None
 

@@ -22,12 +22,13 @@ import site
 import socket
 import subprocess
 import sys
+import time
 import zipfile
 from importlib import import_module
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import IO, Any, NoReturn
+    from typing import IO, Any, Iterable, Mapping, NoReturn, Sequence
 
 HERE = "/run/hostd/wheels"
 """The daemon puts this program and the stubs of wheels here."""
@@ -35,6 +36,10 @@ PROGRAM = f"{HERE}/wheel_step.py"
 SOCKET = f"{HERE}.sock"
 LENT_VARIABLE = "HOSTD_WHEELS_DESCRIPTOR"
 """It names the connection that the program of a project's step has opened."""
+HASHES = "/run/hostd/cache/wheel-hashes"
+"""This directory of the user's cache has the hashes of the site's own wheels."""
+SETTLED_S = 2
+"""A file that has changed more recently may change again without getting another time."""
 UV_LINKS = {"UV_LINK_MODE": "symlink", "UV_COMPILE_BYTECODE": "0"}
 _CHANGE_BYTECODE = (
     *("SOURCE_DATE_EPOCH", "PYTHONOPTIMIZE", "PYTHONPYCACHEPREFIX", "PYTHONNODEBUGRANGES"),
@@ -60,7 +65,12 @@ class Daemon:
             self._socket.connect(SOCKET)
         self._answers = self._socket.makefile("rb")
         self._python = describe_python()
-        self.site_directories: list[str] = self.ask("begin")["directories"]
+        begun = self.ask("begin")
+        self.site_directories: list[str] = begun["directories"]
+        self.parent: str = begun["parent"]
+        """The id of the image with which the step has begun."""
+        self.is_afresh: bool = begun["is_afresh"]
+        """The step must use nothing of a previous environment."""
 
     def ask(self, what: str, file: IO[bytes] | None = None, **fields: object) -> Any:
         """Send a request, and a file behind it; the answer."""
@@ -82,9 +92,13 @@ class Daemon:
         """Let the daemon begin to compile a wheel that ``add`` will name."""
         self.ask("prepare", python=self._python, wheels=[wheel])
 
-    def add(self, wheels: list[tuple[str, str]]) -> Any:
-        """Have wheels (SHA-256, directory) added after the step; their files and bytecode."""
-        answer = self.ask("add", python=self._python, wheels=wheels)
+    def add(self, wheels: list[tuple[str, str]], unlisted: Sequence[int] = ()) -> Any:
+        """Have wheels (SHA-256, directory) added after the step; return their files and bytecode.
+
+        Args:
+            unlisted: the positions of the wheels of which no file is installed or asked for.
+        """
+        answer = self.ask("add", python=self._python, wheels=wheels, unlisted=unlisted)
         if "error" in answer:
             self.give_up(answer["error"])
         return answer["wheels"]
@@ -92,6 +106,11 @@ class Daemon:
     def give_up(self, why: str) -> NoReturn:
         """End this container: the daemon runs the plain command in a new one."""
         self.ask("give_up", why=why)
+        os._exit(1)
+
+    def begin_afresh(self, why: str) -> NoReturn:
+        """End this container, so that the step runs again without a previous environment."""
+        self.ask("begin_afresh", why=why)
         os._exit(1)
 
     def is_sites(self, path: str) -> bool:
@@ -152,6 +171,31 @@ def sha256_of(file: IO[bytes]) -> str:
     return hasher.hexdigest()
 
 
+def note_of_file(path: str) -> tuple[str, str]:
+    """Return the place for a file's hash, and a stamp that changes whenever the file does."""
+    status = os.stat(path)
+    stamp = f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns} "
+    return f"{HASHES}/{hashlib.sha256(os.fsencode(path)).hexdigest()}", stamp
+
+
+def noted_sha256(path: str) -> str | None:
+    """Return the hash that an earlier step has computed of a file, unless that has changed."""
+    with contextlib.suppress(OSError):
+        return noted_name(*note_of_file(path))
+    return None
+
+
+def note_sha256(path: str) -> str:
+    """Return the hash of a file, and note it for later steps."""
+    note, stamp = note_of_file(path)
+    is_settled = time.time() - os.stat(path).st_ctime > SETTLED_S
+    with open(path, "rb") as file:
+        sha256 = sha256_of(file)
+    if is_settled:
+        write_note(note, stamp + sha256)
+    return sha256
+
+
 def present(folder: str, paths: list[str]) -> dict[str, int]:
     """Those of the paths that exist, with their modification times."""
     tops = set(os.listdir(folder)) if os.path.isdir(folder) else set()
@@ -182,7 +226,10 @@ class Pip:
         self._metadata = self._prepare.RequirementPreparer._fetch_metadata_only
         self._stubs: dict[str, str] = {}
         """The SHA-256 of each stub's wheel, by the stub's path."""
+        self._noted: dict[str, str | None] = {}
+        """The SHA-256 of the site's own wheels, by their addresses, if it is known."""
         self._is_installed = False
+        self._is_reported = False
         self._command.InstallCommand.run = lambda *given: self.run(*given)
 
     def run(self, command: Any, options: Any, args: Any) -> Any:
@@ -192,9 +239,8 @@ class Pip:
             return self._run(command, options, args)
         self._command.install_given_reqs = self.install
         self._prepare.unpack_url = self.unpack
-        self._prepare.RequirementPreparer._fetch_metadata_only = lambda preparer, req: (
-            None if self._known(req.link) else self._metadata(preparer, req)
-        )
+        self._is_reported = bool(getattr(options, "json_report_file", None))
+        self._prepare.RequirementPreparer._fetch_metadata_only = lambda *given: self.fetch(*given)
         with contextlib.suppress(ImportError, AttributeError):
             skip_foreign_wheels()
         try:
@@ -207,6 +253,17 @@ class Pip:
             self._daemon.give_up("this pip installs in a way that hostd does not know")
         return status
 
+    def fetch(self, preparer: Any, req: Any) -> Any:
+        """Fetch the metadata of a requirement ahead of its wheel, unless there is a stub."""
+        link = req.link
+        # pip would write the stub's hash into its report, and into the direct_url.json of a path.
+        is_hash_unused = not (self._is_reported or req.original_link or link.hash_name)
+        if is_hash_unused and link.is_file and self._is_shared(link):
+            self._noted[link.url] = noted_sha256(link.file_path)
+        else:
+            self._noted.pop(link.url, None)
+        return None if self._known(link) else self._metadata(preparer, req)
+
     def _is_shared(self, link: Any) -> bool:
         # pip imports more of itself while it installs, so it must find its files.
         if not link.is_wheel or link.filename.startswith("pip-"):
@@ -217,7 +274,8 @@ class Pip:
         """The stub of a link's wheel, if the store has it."""
         if self._is_shared(link) and link.hash_name == "sha256":
             return self._stub(link.hash.lower())
-        return None
+        noted = self._noted.get(link.url)
+        return self._stub(noted) if noted else None
 
     def _stub(self, sha256: str) -> str | None:
         path = f"{HERE}/{sha256}.whl"
@@ -267,7 +325,7 @@ class Pip:
             say(f"pip unpacks {req.name}: it is built from source, a file of the image, or pip")
             return False
         with open(req.local_file_path, "rb") as file:
-            stub = self._stub(sha256_of(file))
+            stub = self._stub(note_sha256(file.name) if req.link.is_file else sha256_of(file))
             answer = {} if stub else self._daemon.ask("keep", file)
         stub = stub or ("sha256" in answer and self._stub(answer["sha256"])) or None
         if stub is None:
@@ -386,26 +444,38 @@ def run_uv(daemon: Daemon, command: list[str]) -> None:
     if uv.wait():
         sys.exit(uv.returncode if uv.returncode > 0 else 128 - uv.returncode)
     try:
-        add_wheels(daemon, [])
+        add_wheels(daemon, [], {})
     except (OSError, ValueError, csv.Error) as error:
         daemon.give_up(f"what uv has installed cannot be read: {error}")
 
 
-def add_wheels(daemon: Daemon, others: list[tuple[str, str]]) -> None:
-    """Have the daemon add these wheels and uv's, and make copies of the links that remain."""
+def add_wheels(
+    daemon: Daemon, others: list[tuple[str, str]], restored: Mapping[str, Sequence[str]]
+) -> None:
+    """Have the daemon add these wheels and uv's, and make copies of the links that remain.
+
+    Args:
+        restored: the only files that are installed of some wheels, by their ``*.dist-info``.
+    """
     cache = os.path.realpath(os.environ["UV_CACHE_DIR"])
-    archives = linked_archives(cache)
+    archives = linked_archives(cache, site.getsitepackages())
     names = take_archives(daemon, cache, archives)
-    added = daemon.add(others + [(name, os.path.dirname(info)) for info, name in names.items()])
+    if not restored.keys() <= names.keys():
+        daemon.begin_afresh("a package of the previous environment is not in the wheel store")
+    wheels = others + [(name, os.path.dirname(info)) for info, name in names.items()]
+    unlisted = [n for n, info in enumerate(names, len(others)) if info in restored]
+    added = daemon.add(wheels, unlisted)
     files = {info: set(each["files"]) for info, each in zip(names, added[len(others) :])}
     for info in archives:
-        copy_links(cache, info, files.get(info, set()))
+        paths = restored[info] if info in restored else recorded_paths(info)
+        replaced = files.get(info, ())
+        copy_links(cache, os.path.dirname(info), [e for e in paths if e not in replaced])
 
 
-def linked_archives(cache: str) -> dict[str, str]:
+def linked_archives(cache: str, folders: Iterable[str]) -> dict[str, str]:
     """Return the cache's directory for the ``*.dist-info`` of each wheel that uv has linked."""
     archives = {}
-    for folder in sorted({os.path.realpath(each) for each in site.getsitepackages()}):
+    for folder in sorted({os.path.realpath(each) for each in folders}):
         for metadata in sorted(glob.glob(glob.escape(folder) + "/*.dist-info/METADATA")):
             cached = os.path.realpath(metadata)
             if cached.startswith(cache + "/"):
@@ -436,7 +506,7 @@ def take_archives(daemon: Daemon, cache: str, archives: dict[str, str]) -> dict[
     for info, archive in archives.items():
         name = project_of(info)
         if is_published(cache, name, archive):
-            notes[info] = f"{cache}-stored/{os.path.basename(archive)}"
+            notes[info] = note_of(cache, archive)
         else:
             say(
                 f"{name} is copied from uv's cache: it is built from source, or a file of the image"
@@ -452,26 +522,39 @@ def take_archives(daemon: Daemon, cache: str, archives: dict[str, str]) -> dict[
             continue
         names[info] = answer["sha256"]
         if names[info] != asked["noted"]:
-            os.makedirs(os.path.dirname(notes[info]), exist_ok=True)
-            with open(notes[info], "w") as note:
-                note.write(names[info])
+            write_note(notes[info], names[info])
     return names
 
 
-def noted_name(note: str) -> str | None:
-    """Return the name in a note, unless there is none or it is damaged."""
+def note_of(cache: str, archive: str) -> str:
+    """Return the file that has the store's name for a directory of uv's cache."""
+    return f"{cache}-stored/{os.path.basename(archive)}"
+
+
+def write_note(note: str, text: str) -> None:
+    """Write a small file into the user's cache."""
+    os.makedirs(os.path.dirname(note), exist_ok=True)
+    with open(note, "w") as file:
+        file.write(text)
+
+
+def noted_name(note: str, stamp: str = "") -> str | None:
+    """Return the name that follows a stamp in a note, unless there is none or it is damaged."""
     with contextlib.suppress(FileNotFoundError), open(note, errors="replace") as file:
-        name = file.read()
-        if re.fullmatch(r"[0-9a-f]{64}", name):
-            return name
+        text = file.read()
+        if text.startswith(stamp) and re.fullmatch(r"[0-9a-f]{64}", text[len(stamp) :]):
+            return text[len(stamp) :]
     return None
 
 
-def copy_links(cache: str, info: str, replaced: set[str]) -> None:
-    """Replace by copies those links of an installed wheel that the daemon will not replace."""
-    folder = os.path.dirname(info)
+def recorded_paths(info: str) -> list[str]:
+    """Return the paths in the RECORD of a ``*.dist-info``."""
     with open(info + "/RECORD", newline="", encoding="utf-8") as record:
-        paths = [row[0] for row in csv.reader(record) if row and row[0] not in replaced]
+        return [row[0] for row in csv.reader(record) if row]
+
+
+def copy_links(cache: str, folder: str, paths: Iterable[str]) -> None:
+    """Replace the links into uv's cache among a wheel's paths by copies, and compile modules."""
     for each in paths:
         path = os.path.join(folder, each)
         if os.path.islink(path) and os.path.realpath(path).startswith(cache + "/"):

@@ -73,12 +73,16 @@ class _Unpacked(msgspec.Struct, frozen=True):
 
 
 class _Request(msgspec.Struct, frozen=True):
-    ask: Literal["begin", "find", "stub", "keep", "take", "prepare", "add", "give_up"]
+    ask: Literal[
+        "begin", "find", "stub", "keep", "take", "prepare", "add", "give_up", "begin_afresh"
+    ]
     size: Annotated[int, msgspec.Meta(ge=0, le=wheel_files.BYTES_MAX)] = 0
     """Of the archive that follows ``keep``."""
     sha256: _Sha256 = "0" * 64
     python: Python | None = None
     wheels: tuple[tuple[_Sha256, _Folder], ...] = ()
+    unlisted: frozenset[int] = frozenset()
+    """The positions of those wheels whose files the step has no use for, and has not linked."""
     unpacked: Annotated[tuple[_Unpacked, ...], msgspec.Meta(max_length=_WHEELS_MAX)] = ()
     why: str = ""
 
@@ -179,6 +183,10 @@ class Installation:
         """Where the wheels' files will be. uv leaves a link at each, which need not be read."""
         self.why_not: str | None = "the image's python3 is missing, or older than 3.8"
         """Why the plain command must run instead; None while the step goes well."""
+        self.is_afresh = False
+        """The step must use nothing of a previous environment."""
+        self.wants_fresh_start = False
+        """The step has failed only because it began from a previous environment."""
         self._wheels = wheels
         self._parent = order.parent
         self._unpacked = UnpackedFiles(wheels.images, order.held.owner)
@@ -249,9 +257,11 @@ class Installation:
         return tree
 
     def _complete(self, tree: Tree) -> Tree:
+        before, cache = self._wheels.images.tree(self._parent).root, PACKAGES_DIR.encode()
+        # Wheels bring no links, so their many files are searched only if the step has left one.
+        has_links = wheel_files.link_into(tree.root, before, cache) is not None
         tree = wheel_files.add_wheels(tree, ((at, entry.added) for at, entry in self._added))
-        before = self._wheels.images.tree(self._parent)
-        if link := wheel_files.link_into(tree.root, before.root, PACKAGES_DIR.encode()):
+        if has_links and (link := wheel_files.link_into(tree.root, before, cache)):
             raise InvalidError(
                 f"uv has put {os.fsdecode(link)} in a place that python3 does not use"
             )
@@ -260,7 +270,11 @@ class Installation:
     async def _answer(self, request: _Request, reader: asyncio.StreamReader) -> dict[str, object]:
         match request.ask:
             case "begin":
-                return {"directories": [str(each) for each in self._site.directories]}
+                return {
+                    "directories": [str(each) for each in self._site.directories],
+                    "parent": self._parent,
+                    "is_afresh": self.is_afresh,
+                }
             case "find":
                 return {"is_known": await self._find(_key(request.sha256)) is not None}
             case "stub":
@@ -276,7 +290,8 @@ class Installation:
                 return {}
             case "add":
                 return {"wheels": await self._add(request)}
-            case "give_up":
+            case "give_up" | "begin_afresh":
+                self.wants_fresh_start = request.ask == "begin_afresh"
                 self.why_not = self.why_not or request.why[:500]
                 return {}
 
@@ -362,10 +377,14 @@ class Installation:
         tasks = await self._begin_compiling(request.python, request.wheels)
         if not tasks:
             return []
-        answer = []
+        answer: list[dict[str, list[str]]] = []
         results = await asyncio.gather(*tasks)
-        for (_, folder), (source, compiled) in zip(request.wheels, results, strict=True):
+        for position, (source, compiled) in enumerate(results):
+            _, folder = request.wheels[position]
             self._added.append((os.fsencode(folder), compiled))
+            if position in request.unlisted:
+                answer.append({"files": [], "bytecode": []})
+                continue
             listing = await asyncio.to_thread(compiled.listing, source)
             self.added_paths.update(os.fsencode(f"{folder}/{path}") for path in listing["files"])
             answer.append(listing)

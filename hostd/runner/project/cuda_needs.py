@@ -25,6 +25,8 @@ def missing_libraries(step: Step, torch: PyTorch | None, since_s: float) -> dict
             continue
         for path in _compiled_files(record):
             linked = step.ask("ldd", str(path)) or ""
+            if "not found" in linked or not path.is_file():
+                step.wheels.require_all_files(f"{name} may be linked to other packages")
             # PyTorch loads its own CUDA libraries before any of its extensions.
             is_served = torch is not None and torch.cuda and re.search("lib(c10|torch)", linked)
             if (found := _MISSING.search(linked)) and not is_served:
@@ -39,5 +41,4 @@ def _compiled_files(record: Path) -> Iterator[Path]:
     if not tags.is_file() or re.search("manylinux|musllinux", tags.read_text(errors="replace")):
         return
     for name in re.findall(r"(?m)^([^,\n]+\.so[.\d]*),", record.read_text(errors="replace")):
-        if (path := record.parents[1] / name).is_file():
-            yield path
+        yield record.parents[1] / name

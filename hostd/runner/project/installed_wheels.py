@@ -1,12 +1,14 @@
 """Hands the wheels that uv or Poetry has installed over to the store, and compiles the rest.
 
-It runs on the environment's Python. After Poetry, its arguments are Poetry's cache and the lock.
+It runs on the environment's Python. Its first argument is a file with the JSON of the restored
+files (``previous_installs.py``). After Poetry, Poetry's cache and the lock follow.
 """
 
 from __future__ import annotations
 
 import compileall
 import csv
+import json
 import os
 import re
 import site
@@ -14,7 +16,15 @@ import sys
 import zipfile
 from pathlib import Path
 
-from hostd.runner.wheel_step import Daemon, add_wheels, is_added, obstacle, say, sha256_of
+from hostd.runner.wheel_step import (
+    Daemon,
+    add_wheels,
+    is_added,
+    obstacle,
+    recorded_paths,
+    say,
+    sha256_of,
+)
 
 _LOCKED_WHEEL = re.compile(r'file = "([^"/]+\.whl)", hash = "sha256:([0-9a-f]{64})"')
 
@@ -26,8 +36,8 @@ def main() -> None:
     if why is not None:
         daemon.give_up(why)
     try:
-        wheels = _of_poetry(daemon, *map(Path, sys.argv[1:])) if sys.argv[1:] else []
-        add_wheels(daemon, wheels)
+        wheels = _of_poetry(daemon, *map(Path, sys.argv[2:])) if sys.argv[2:] else []
+        add_wheels(daemon, wheels, json.loads(Path(sys.argv[1]).read_bytes()))
     except (OSError, ValueError, csv.Error, zipfile.BadZipFile) as error:
         daemon.give_up(f"what was installed cannot be read: {error}")
 
@@ -90,8 +100,6 @@ def _is_stored(daemon: Daemon, archive: Path, sha256: str) -> bool:
 
 
 def _compile_remaining(info: Path) -> None:
-    with open(info / "RECORD", newline="", encoding="utf-8") as record:
-        names = [row[0] for row in csv.reader(record) if row]
-    for name in names:
+    for name in recorded_paths(str(info)):
         if name.endswith(".py") and not name.startswith(("/", "../")):
             compileall.compile_file(os.path.join(info.parent, name), quiet=2)

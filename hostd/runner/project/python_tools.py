@@ -77,6 +77,7 @@ def install(step: Step, *arguments: str) -> None:
         step.prepare_builds()
 
     def has_pip() -> bool:
+        step.wheels.require_all_files("pip may build with the installed packages")
         return step.ask(python, "-I", "-c", "import pip") is not None
 
     # uv sees only the directory into which it installs, so it would add a second PyTorch.

@@ -6,6 +6,7 @@ programs, which run on the environment's Python, and never to what an installer 
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Mapping, Sequence
 
 from hostd.runner import wheel_step
 from hostd.runner.project import SOURCE
+from hostd.runner.project.previous_installs import NotAsFreshError, PreviousInstalls
 
 if TYPE_CHECKING:
     from hostd.runner.project.step import Step
@@ -37,6 +39,8 @@ class WheelStore:
         self._daemon: wheel_step.Daemon | None = None
         self._files: Sequence[str] = ()
         self._has_wheels_to_hand_over = False
+        self._restored: dict[str, list[str]] = {}
+        """What ``PreviousInstalls.install`` has returned."""
 
     def connect(self, files: Sequence[str]) -> None:
         """Use the store if the daemon offers it. ``files`` are those of the project."""
@@ -71,8 +75,18 @@ class WheelStore:
             if _FOREIGN_BUILD.match(line) or "Failed to build" in line:
                 daemon.give_up("uv builds a package from source")
 
+        def run() -> str:
+            return self._step.run(*words, env={**os.environ, **wheel_step.UV_LINKS}, on_line=watch)
+
         self._has_wheels_to_hand_over = True
-        self._step.run(*words, env={**os.environ, **wheel_step.UV_LINKS}, on_line=watch)
+        if not PreviousInstalls.can_serve(self._step, words):
+            run()
+            return
+        previous = PreviousInstalls(self._step, words, daemon.parent)
+        try:
+            self._restored.update(previous.install(run, is_afresh=daemon.is_afresh))
+        except NotAsFreshError as error:
+            daemon.begin_afresh(str(error))
 
     def run_pip(self, python: str, words: Sequence[str], env: Mapping[str, str]) -> None:
         """Run ``pip install``. Most files of its wheels are absent until the step has ended."""
@@ -81,6 +95,11 @@ class WheelStore:
             self._step.run(python, "-I", "-m", *words, env=env, title=title)
         else:
             self._lend([python, "-I", wheel_step.PROGRAM, *words], env, title)
+
+    def require_all_files(self, why: str) -> None:
+        """Begin the step again if files are absent because uv has not linked their wheels."""
+        if self._daemon is not None and self._restored:
+            self._daemon.begin_afresh(why)
 
     def options_of_poetry(self) -> list[str]:
         """Return the options of ``poetry install``, which compiles only without the store."""
@@ -96,7 +115,9 @@ class WheelStore:
         python = shutil.which("python3") or sys.executable
         if not self._is_recent(python):
             self._daemon.give_up("the project's Python is older than 3.8")
-        words = [python, "-I", "-B", "-c", _HAND_OVER]
+        restored = self._step.scratch / "restored.json"
+        restored.write_text(json.dumps(self._restored))
+        words = [python, "-I", "-B", "-c", _HAND_OVER, str(restored)]
         if self._step.plan["tool"] == "poetry":
             words += [str(self._step.cache / "poetry"), "poetry.lock"]
         try:

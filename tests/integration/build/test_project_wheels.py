@@ -1,20 +1,17 @@
 """A project's environment costs what has changed in it, and equals a clean installation."""
 
 import random
-import re
 
 import pytest
 
 import hostd
-from hostd.model.projects import ProjectPlan, SetUpProject
 from hostd.runner.project.tool_versions import TESTED
 from tests.integration.build.wheel_index import SITE, differences, wheel
 from tests.integration.build.wheel_lab import WITHOUT, open_lab
+from tests.support.project_builds import INSTALLERS_OWN, build, project_of
 
 pytestmark = pytest.mark.anyio
 MODULES = {"large": 120, "first": 3, "second": 2, "third": 1}
-RECORDS = re.compile(r"\.dist-info/(RECORD|uv_\w+\.json)$|/__pycache__/_virtualenv\.")
-"""The installers' own files."""
 
 
 @pytest.fixture(scope="module")
@@ -30,48 +27,12 @@ async def lab(tmp_path_factory, anyio_backend):
         yield made
 
 
-def project_of(lab, tool, versions):
-    """Return the plan's fields and the files of a project that pins these versions."""
-    pins = [f"{name}=={version}" for name, version in sorted(versions.items())]
-    if tool in ("pip", "uv pip"):
-        plan = {"tool": "pip", "installer": tool.split()[0], "arguments": ["-r", "r.txt"]}
-        return plan, {"r.txt": "\n".join(pins)}
-    lab.offer("pip==26.3.1")
-    text = f'[project]\nname = "p"\nversion = "1"\nrequires-python = "==3.11.*"\ndependencies = {pins}\n'
-    if tool == "poetry":
-        lab.offer(f"poetry=={TESTED['poetry']}", with_dependencies=True)
-        text += f'[[tool.poetry.source]]\nname = "lab"\nurl = "{lab.url}"\n'
-    return {"tool": tool, "file": f"{tool}.lock"}, {"pyproject.toml": text}
-
-
-async def build(lab, plan, files, *, uses_store=True):
-    request = await lab.request(hostd.Image.debian_slim())
-    step = SetUpProject(
-        title="install",
-        plan=ProjectPlan(root="/root/job", **plan),
-        identity=random.randbytes(32).hex(),
-        files=[
-            await lab.workshop.upload(
-                f"/{path}", text if isinstance(text, bytes) else text.encode()
-            )
-            for path, text in files.items()
-        ],
-    )
-    request.recipe.steps.append(step)
-    with pytest.MonkeyPatch.context() as patch:
-        if not uses_store:
-            patch.setattr("hostd.build.executor.installer_args", lambda _: None)
-        image, said = await lab.run(request)
-    assert image is not None, said
-    return image, said
-
-
 async def compare(lab, plan, files):
     """Build with the store and without it, and return the first log."""
     image, said = await build(lab, plan, files)
     clean, _ = await build(lab, plan, files, uses_store=False)
     found = differences(lab.workshop, image, clean)
-    assert not {path: sides for path, sides in found.items() if not RECORDS.search(path)}
+    assert not {path: sides for path, sides in found.items() if not INSTALLERS_OWN.search(path)}
     return said
 
 
@@ -92,26 +53,17 @@ async def test_one_more_package_compiles_and_stores_only_itself(lab, tool):
     assert sum(new[blob] for blob in files) < 50_000
 
 
-@pytest.mark.parametrize(
-    ("tool", "rounds"),
-    [
-        ("uv pip", 1),
-        *(
-            pytest.param(each, 3, marks=pytest.mark.long)
-            for each in ("uv pip", "pip", "uv", "poetry")
-        ),
-    ],
-)
-async def test_random_changes_give_the_files_of_a_clean_installation(lab, tool, rounds):
-    chance = random.Random(f"{tool} {rounds}")
+@pytest.mark.long
+async def test_random_changes_give_the_files_of_a_clean_installation_by_poetry(lab):
+    chance = random.Random(3)
     versions = {"large": 1, "first": 1, "second": 1}
-    for _ in range(rounds):
+    for _ in range(3):
         added = chance.choice(sorted(MODULES.keys() - versions.keys()))
         removed, changed = chance.sample(sorted(versions), 2)
         del versions[removed]
         versions[changed] = versions[changed] % 3 + 1
         versions[added] = chance.randint(1, 3)
-        said = await compare(lab, *project_of(lab, tool, {**versions, "tool": 2}))
+        said = await compare(lab, *project_of(lab, "poetry", {**versions, "tool": 2}))
         assert "wheels from the store: 5;" in said
         assert WITHOUT not in said
 

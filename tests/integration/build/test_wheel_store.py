@@ -1,11 +1,17 @@
 """pip and uv with the wheel store give the image that they give by themselves."""
 
+import os
+
+import anyio
 import msgspec
 import pytest
 
 import hostd
+from hostd.config import BuildConfig
+from hostd.runner.wheel_step import HASHES, SETTLED_S
 from tests.integration.build.wheel_index import SITE, wheel
-from tests.integration.build.wheel_lab import WITHOUT, open_lab
+from tests.integration.build.wheel_lab import WITHOUT, Lab, open_lab
+from tests.integration.build.workshop import open_workshop
 
 pytestmark = pytest.mark.anyio
 SLIM = hostd.Image.debian_slim()
@@ -137,3 +143,26 @@ async def test_a_wheel_whose_content_is_gone_is_stored_again(lab):
         lab.workshop.images.tree(built).lookup(f"{SITE}/lost.py".encode()).digest
     )
     assert "new: 1" in await lab.compare(new_parent("f").pip_install("lost"))
+
+
+@pytest.mark.long
+async def test_a_wheel_of_the_site_that_is_rewritten_is_read_again(tmp_path):
+    (folder := tmp_path / "wheels").mkdir(mode=0o755)
+    name, first = wheel("local", "1", {"local.py": "VALUE = 1\n"})
+    (folder / name).write_bytes(first)
+    config = BuildConfig(
+        inherit_site=False, env={"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(folder)}
+    )
+    async with open_workshop(tmp_path / "data", config) as workshop:
+        lab = Lab(workshop, {}, [], "")
+        await anyio.sleep(SETTLED_S)  # Only the hash of a file of this age is noted.
+        await lab.build(SLIM.pip_install("local").run_commands(f"ls {HASHES}/*"))
+        assert "new: 0" in await lab.compare(new_parent("noted").pip_install("local"))
+        await lab.compare(new_parent("direct").pip_install(f"local @ {(folder / name).as_uri()}"))
+
+        status = (folder / name).stat()
+        (folder / name).write_bytes(wheel("local", "1", {"local.py": "VALUE = 2\n"})[1])
+        os.utime(folder / name, ns=(status.st_atime_ns, status.st_mtime_ns))
+        built, _ = await lab.build(new_parent("rewritten").pip_install("local"))
+
+        assert workshop.read(built, f"{SITE}/local.py") == b"VALUE = 2\n"

@@ -8,6 +8,7 @@ import marshal
 import re
 import tarfile
 import zipfile
+from posixpath import basename
 
 SITE = "/usr/local/lib/python3.11/dist-packages"
 
@@ -80,13 +81,16 @@ PACKAGES = dict(
 
 
 def index_of(packages, downloads):
-    """A handler for the simple repository API; it notes the files that it sends."""
+    """A handler for the simple repository API, which notes the files that it sends.
+
+    A package whose key is ``DIRECTORY/FILE`` belongs to a further index below that directory.
+    """
 
     class Index(http.server.BaseHTTPRequestHandler):
         def do_HEAD(self):
-            name = self.path.strip("/").rpartition("/")[2]
+            name = self.path.strip("/")
             links = (
-                f'<a href="/{file}#sha256={hashlib.sha256(data).hexdigest()}">{file}</a>'
+                f'<a href="/{file}#sha256={hashlib.sha256(data).hexdigest()}">{basename(file)}</a>'
                 for file, data in packages.items()
                 if re.sub("[_.]", "-", file.partition("-")[0].lower()) == name
             )
