@@ -21,11 +21,11 @@ from typing import Any
 
 from benchmarks.measure import ratio, report, timed
 from benchmarks.old_lab.bystander import Bystander
+from benchmarks.old_lab.looking import first_value
 from benchmarks.old_lab.make import SAMPLES, Person, make
 from tests.cluster.lab import Lab, wait_for
 from tests.daemon_process import CACHE, DaemonProcess
 from tests.support.backups import back_up, restored_copy
-from tests.support.databases import query
 
 DEADLINE_S = 3_600
 
@@ -49,13 +49,13 @@ def _peak_mib(host: DaemonProcess) -> int:
 
 
 def _term(host: DaemonProcess) -> int:
-    return int(query(host.data_dir / "state.db", "SELECT term FROM meta")[0][0])
+    return int(first_value(host.data_dir, "SELECT term FROM meta"))
 
 
 def _join(lab: Lab, host: DaemonProcess, job_id: str) -> None:
     lab.join(host)
-    state, sql = host.data_dir / "state.db", f"SELECT 1 FROM jobs WHERE id = '{job_id}'"
-    wait_for("it has the state", lambda: query(state, sql), deadline_s=DEADLINE_S)
+    sql = f"SELECT 1 FROM jobs WHERE id = '{job_id}'"
+    wait_for("it has the state", lambda: first_value(host.data_dir, sql), deadline_s=DEADLINE_S)
 
 
 def measure(original: Path, jobs: int, top: Path) -> dict[str, dict[str, Any]]:

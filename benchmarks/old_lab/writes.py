@@ -27,11 +27,11 @@ from typing import Any
 import hostd
 from benchmarks.measure import daemon, report
 from benchmarks.old_lab.bystander import Bystander
+from benchmarks.old_lab.looking import first_value
 from benchmarks.old_lab.make import APP, PEOPLE, Person, listening, make
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE
 from tests.support.counted_state import CountedState
-from tests.support.databases import query
 
 TARGETS = {"submit_vs_quiet": 3, "peak_mib": 500}
 WORST = 10
@@ -157,11 +157,11 @@ def measure(top: Path, jobs: int, rows: int, pattern: str) -> list[dict[str, Any
     samples["tasks"] = min(rows // 10, 100_000)
     with daemon(data_dir, **listening()) as host:
         _add_originals(Person(host, samples["tokens"]["ada"]), samples)
-    _add_rows(state := data_dir / "state.db", samples, rows)
+    _add_rows(data_dir / "state.db", samples, rows)
 
     def wait_for_deletions() -> None:
-        sql = "SELECT 1 FROM deferred_deletions"
-        wait_for("all rows are deleted", lambda: not query(state, sql), deadline_s=3_600)
+        sql = "SELECT count(*) = 0 FROM deferred_deletions"
+        wait_for("all rows are deleted", lambda: first_value(data_dir, sql), deadline_s=3_600)
 
     with daemon(data_dir, **listening()) as host:
         ada, bob, admin = (Person(host, samples["tokens"][e]) for e in ("ada", "bob", "admin"))
