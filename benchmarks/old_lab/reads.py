@@ -170,6 +170,7 @@ def pages(tab: Tab, things: dict[str, str]) -> Iterator[tuple[str, Read]]:
         page.goto("about:blank")  # An open page would go on asking.
         return size
 
+    tab.page.goto("about:blank")
     for path in re.findall(r'\["(/[^"]*)", \(\) => import', (ROOT / "ui/app.js").read_text()):
         if not path.startswith(("/login", "/join")):
             yield f"page {path}", partial(read, _filled(path, things))

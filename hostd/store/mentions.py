@@ -160,10 +160,12 @@ class Mentions:
         """
         names: set[str] = set()
         old_jobs = OLD_JOBS.replace("?1", f"{jobs_since_us:d}")
-        for table in set(await self._tables()).difference(_APART, ["images"]):
-            only = f"{JOB_TABLES[table]} NOT IN ({old_jobs})" if table in JOB_TABLES else "1"
-            async for _, rows in self._values_in(table, only):
-                names |= await asyncio.to_thread(_names_of, rows)
+        async with self._reader.snapshot() as reader:
+            search = Mentions(reader)
+            for table in set(await search._tables()).difference(_APART, ["images"]):
+                only = f"{JOB_TABLES[table]} NOT IN ({old_jobs})" if table in JOB_TABLES else "1"
+                async for _, rows in search._values_in(table, only):
+                    names |= await asyncio.to_thread(_names_of, rows)
         return {ImageId(name) for name in names if name.startswith("im-")}
 
     async def _tables(self) -> list[str]:

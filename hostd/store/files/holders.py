@@ -71,9 +71,10 @@ class Holders:
     async def names(self) -> set[str]:
         """Return the image ids and digests that some object needs."""
         found: set[str] = set()
-        for query in _QUERIES:
-            async for rows in self._reader.batches(f"{_with(query)} DISTINCT name FROM held"):
-                found.update(name for (name,) in rows if name.startswith(("im-", "blake3:")))
+        async with self._reader.snapshot() as reader:
+            for query in _QUERIES:
+                async for rows in reader.batches(f"{_with(query)} DISTINCT name FROM held"):
+                    found.update(name for (name,) in rows if name.startswith(("im-", "blake3:")))
         return found
 
     async def of(self, names: Collection[str]) -> dict[str, list[str]]:
@@ -83,11 +84,12 @@ class Holders:
         """
         found = defaultdict(list)
         among = msgspec.json.encode(list(names)).decode()
-        for query in _QUERIES if names else ():
-            sql = f"{_with(query)} * FROM held WHERE name IN (SELECT value FROM json_each(?))"  # noqa: S608
-            async for rows in self._reader.batches(sql, (among,)):
-                for name, holder in rows:
-                    found[name].append(holder)
+        async with self._reader.snapshot() as reader:
+            for query in _QUERIES if names else ():
+                sql = f"{_with(query)} * FROM held WHERE name IN (SELECT value FROM json_each(?))"  # noqa: S608
+                async for rows in reader.batches(sql, (among,)):
+                    for name, holder in rows:
+                        found[name].append(holder)
         return dict(found)
 
 
