@@ -11,8 +11,9 @@ import asyncio
 import contextlib
 import glob
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from hostd.fs.saving.linking import linked_inodes
 
@@ -26,17 +27,75 @@ BLOCK_BYTES = 512
 def used_bytes(top: Path, each_bytes_min: int = 0, linked: Collection[int] = ()) -> int:
     """Disk space below a directory that changes meanwhile, hard links counted once; blocking."""
     blocks: dict[int, int] = {}
-    waiting = [str(top)]
-    while waiting:
-        with contextlib.suppress(OSError), os.scandir(waiting.pop()) as entries:
-            for entry in entries:
-                with contextlib.suppress(FileNotFoundError):
-                    status = entry.stat(follow_symlinks=False)
-                    if status.st_nlink == 1 or entry.inode() not in linked:
-                        blocks[entry.inode()] = status.st_blocks
-                if entry.is_dir(follow_symlinks=False):
-                    waiting.append(entry.path)
+    for status in _statuses(top):
+        if status.st_nlink == 1 or status.st_ino not in linked:
+            blocks[status.st_ino] = status.st_blocks
     return sum(max(each * BLOCK_BYTES, each_bytes_min) for each in blocks.values())
+
+
+class _Level(NamedTuple):
+    """A directory on the way from the top to the one that is being read."""
+
+    name: str
+    inode: int
+    waiting: list[str]
+    """Its subdirectories that have not been read yet."""
+
+
+def _statuses(top: Path) -> Iterator[os.stat_result]:
+    """Yield the status of everything below a directory.
+
+    A container can nest directories beyond the length of any path, and beyond the number of
+    descriptors that a process may have. So the walk moves one descriptor down and up.
+    """
+    try:
+        fd = os.open(top, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError:
+        return
+    way: list[_Level] = []
+    name: str | None = str(top)
+    try:
+        while name is not None:
+            way.append(level := _Level(name, os.fstat(fd).st_ino, []))
+            with contextlib.suppress(OSError), os.scandir(fd) as entries:
+                for entry in entries:
+                    with contextlib.suppress(FileNotFoundError):
+                        yield entry.stat(follow_symlinks=False)
+                    if entry.is_dir(follow_symlinks=False):
+                        level.waiting.append(entry.name)
+            name = _enter_next(fd, way)
+    finally:
+        os.close(fd)
+
+
+def _enter_next(fd: int, way: list[_Level]) -> str | None:
+    """Move a descriptor to the next directory to read, and return its name; None at the end."""
+    while way:
+        if way[-1].waiting:
+            if _move(fd, name := way[-1].waiting.pop()):
+                return name
+            continue
+        way.pop()
+        if way and not (_move(fd, "..") and os.fstat(fd).st_ino == way[-1].inode):
+            # The directory was moved or deleted. What is left of the way is entered from the top.
+            for depth, level in enumerate(way):
+                if not _move(fd, level.name if depth else os.path.realpath(level.name)):
+                    del way[depth:]
+                    break
+    return None
+
+
+def _move(fd: int, name: str) -> bool:
+    """Let a descriptor refer to another directory, and return whether that was there."""
+    try:
+        opened = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=fd)
+    except OSError:
+        return False
+    try:
+        os.dup2(opened, fd, inheritable=False)
+    finally:
+        os.close(opened)
+    return True
 
 
 def layer_bytes(upper: Path, each_bytes_min: int = 0) -> int:
