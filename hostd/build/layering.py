@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping
 
 from hostd.fs import Node, Tree, whiteout
+from hostd.fs.versions.tree_changes import Path, hard_links_of, node_at
 
-_Links = Mapping[int, tuple[bytes, ...]]
+_Links = Mapping[int, frozenset[Path]]
 
 
 def changes(below: Tree, above: Tree) -> Tree | None:
@@ -20,11 +20,7 @@ def changes(below: Tree, above: Tree) -> Tree | None:
 
 def _links(tree: Tree) -> _Links:
     """The names of every file that has several."""
-    names: dict[int, list[bytes]] = defaultdict(list)
-    for path, node in tree.walk():
-        if not node.is_dir:
-            names[id(node)].append(path)
-    return {key: tuple(paths) for key, paths in names.items() if len(paths) > 1}
+    return {id(node_at(tree.root, path)): names for path, names in hard_links_of(tree.root).items()}
 
 
 def _changed(below: Node, above: Node, old: _Links, new: _Links) -> Node | None:

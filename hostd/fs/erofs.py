@@ -91,16 +91,18 @@ def stream_index(
     spare: BinaryIO,
     count: Callable[[Collection[Node]], object],
     copied: Callable[[Node], BlobFiles | None],
+    linked: Collection[Node] = (),
 ) -> None:
-    """Write what ``write_index`` returns to an empty file, for a tree without hard links.
+    """Write what ``write_index`` returns to an empty file, and keep nothing with the nodes.
 
     Args:
         spare: another empty file, for the blocks that belong at the end of the index.
         count: is given the nodes of each directory once. They are not kept.
         copied: may return a directory's files as another index has them. Their records are then
             taken over unchecked, and ``count`` does not see them.
+        linked: all nodes that have several names. A tree with such nodes must be in memory.
     """
-    StreamingWriter(out, spare, count, copied).write(tree.root)
+    StreamingWriter(out, spare, count, copied, linked).write(tree.root)
 
 
 class DirectorySums(NamedTuple):
@@ -407,7 +409,7 @@ class _Writer:
 
 
 class StreamingWriter(_Writer):
-    """Keeps no node, and so cannot tell whether two names are of one file."""
+    """Keeps no node, and so must be told which files have several names."""
 
     def __init__(
         self,
@@ -415,9 +417,11 @@ class StreamingWriter(_Writer):
         spare: BinaryIO,
         count: Callable[[Collection[Node]], object],
         copied: Callable[[Node], BlobFiles | None],
+        linked: Collection[Node] = (),
     ) -> None:
         super().__init__(out, spare)
         self._count, self._copied = count, copied
+        self._linked = set(map(id, linked))
 
     def _listing_of(self, node: Node) -> _Listing:
         if (files := self._copied(node)) is not None:
@@ -427,7 +431,10 @@ class StreamingWriter(_Writer):
         return listing
 
     def _place_children(self, entry: _Directory) -> None:
-        self._place_files(entry)
+        if self._linked.isdisjoint(entry.listing.file_ids):
+            self._place_files(entry)
+        else:
+            super()._place_children(entry)
 
 
 def _listing(node: Node) -> _Listing:

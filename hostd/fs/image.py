@@ -18,12 +18,12 @@ import os
 import re
 import threading
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 from types import MappingProxyType
-from typing import BinaryIO, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 from blake3 import blake3
@@ -42,6 +42,7 @@ from hostd.fs.tree import (
     blob_file,
     check_depth,
     directory,
+    further_names,
     merge_layer,
     place,
     small_file,
@@ -70,6 +71,10 @@ READERS_MAX: Final = 32
 TREE_ENTRIES_MAX: Final = 100_000
 """Of whole trees kept in memory for the next build step, about 1.3 KiB each (measured); the last
 one stays even if it is larger."""
+HUGE_ENTRIES: Final = 250_000
+"""The index of a larger tree is written as a stream, without the records that would speed up the
+next one. A directory counts as ``DIRECTORY_ENTRIES`` further names, for its larger records."""
+DIRECTORY_ENTRIES: Final = 3
 LISTED_BLOBS: Final = range(5_000, 100_000)
 LISTED_IMAGES_MAX: Final = 3
 """The last container images with so many blobs keep their lists in memory, at up to 15 MiB each.
@@ -219,15 +224,16 @@ class ImageStore:
             InvalidError: the tree cannot be an image.
             StorageFullError: no space is left.
         """
-        data = write_index(tree)
-        if label:
-            data = with_label(data, label)
-        index = self.cas.put_bytes(data, sync=sync)
-        summary = TreeSummary(tree)
-        manifest = self._describe(summary, index, len(data), config, python)
+        if _is_huge(tree):
+            index, size, summary = self._stream_index(tree, label, further_names(tree), sync=sync)
+        else:
+            data = with_label(write_index(tree), label) if label else write_index(tree)
+            index, size, summary = self.cas.put_bytes(data, sync=sync), len(data), TreeSummary(tree)
+        manifest = self._describe(summary, index, size, config, python)
         manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
         name = self.save_manifest(manifest, sync=sync)
-        self._remember_blobs(manifest, summary.blob_sizes)
+        if isinstance(summary, TreeSummary):
+            self._remember_blobs(manifest, summary.blob_sizes)
         if not label:  # The tree from which the next one is made shall stay.
             # The other tree may be freed first, so at least half of the nodes count.
             own_entries = max(manifest.entries - shared_entries, manifest.entries // 2)
@@ -251,6 +257,18 @@ class ImageStore:
 
         The memory that this needs depends on the largest directory, and little on the rest.
         """
+        index, size, summary = self._stream_index(tree, label, {}, sync=sync)
+        manifest = self._describe(summary, index, size, config, None)
+        manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
+        return self.save_manifest(manifest, sync=sync)
+
+    def _stream_index(
+        self, tree: Tree, label: bytes, linked: Mapping[Node, int], *, sync: bool
+    ) -> tuple[Digest, int, Summary]:
+        """Store a tree's index by way of a file, and return its digest, its size and the sums.
+
+        ``linked`` is the result of ``further_names``.
+        """
         summary = Summary(tree.root)
 
         def copied(directory: Node) -> BlobFiles | None:
@@ -258,36 +276,28 @@ class ImageStore:
                 summary.add_blob_files(files.blobs)
             return files
 
-        with self._streamed(tree, summary.add, copied) as file, self.cas.writer(sync=sync) as blob:
-            file.seek(LABEL_OFFSET)
-            file.write(label_field(label))
-            file.seek(0)
-            while piece := file.read(PIECE_BYTES):
-                blob.write(piece)
-            index = blob.commit()
-        manifest = self._describe(summary, index, blob.size, config, None)
-        manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
-        return self.save_manifest(manifest, sync=sync)
-
-    @contextmanager
-    def _streamed(
-        self,
-        tree: Tree,
-        count: Callable[[Collection[Node]], object],
-        copied: Callable[[Node], BlobFiles | None],
-    ) -> Iterator[BinaryIO]:
-        """Yield a temporary file with the tree's index."""
         scratch = os.path.dirname(self.cas.scratch_name())
         with storage_errors(), TemporaryFile(dir=scratch) as file:
             with TemporaryFile(dir=scratch) as spare:
-                stream_index(tree, file, spare, count, copied)
-            file.flush()
-            yield file
+                stream_index(tree, file, spare, summary.add, copied, linked)
+            file.seek(LABEL_OFFSET)
+            file.write(label_field(label))
+            file.seek(0)
+            with self.cas.writer(sync=sync) as blob:
+                while piece := file.read(PIECE_BYTES):
+                    blob.write(piece)
+                index = blob.commit()
+        summary.count_once(linked)
+        return index, blob.size, summary
 
-    def is_streamed(self, name: ImageId) -> bool:
-        """Whether a plain image is too large to be read as a whole, and has no hard links."""
+    def is_streamed(self, name: ImageId, added: int = 0) -> bool:
+        """Whether a plain image has no hard links, and is too large to be read as a whole.
+
+        ``added`` is the number of names by which it is about to grow.
+        """
         entries = self.manifest(name).entries
-        return entries > TREE_ENTRIES_MAX and self.open_index(name).inodes == entries + 1
+        is_large = entries + max(added, 0) > TREE_ENTRIES_MAX
+        return is_large and self.open_index(name).inodes == entries + 1
 
     def check_index(self, name: ImageId) -> None:
         """Raise BlobCorruptError unless a plain image's index is just as hostd would write it."""
@@ -719,6 +729,15 @@ class ImageStore:
                 hint="build the image again",
             )
         return msgspec.json.decode(text, type=ImageManifest)
+
+
+def _is_huge(tree: Tree) -> bool:
+    entries, directories = 0, [tree.root]
+    while directories and entries <= HUGE_ENTRIES:
+        children = directories.pop().children
+        entries += DIRECTORY_ENTRIES + len(children)
+        directories += [each for each in children.values() if each.children]
+    return entries > HUGE_ENTRIES
 
 
 def _is_listed(manifest: ImageManifest) -> bool:

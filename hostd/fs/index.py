@@ -140,6 +140,11 @@ class IndexReader:
             fields[5] if is_device else 0,
         )
 
+    def link_count(self, nid: int) -> int:
+        """Return ``stat(nid).nlink``, at a fraction of its cost."""
+        count: int = erofs.NLINK.unpack_from(self._map, nid * erofs.SLOT + erofs.NLINK_OFFSET)[0]
+        return count
+
     def readdir(self, nid: int) -> Iterator[tuple[bytes, int, int]]:
         """Name, nid and type (``S_IFREG``, …) of each entry, sorted, without ``.`` and ``..``."""
         for name, (child, kind) in (self._names.get(nid) or self._parse(nid)).items():

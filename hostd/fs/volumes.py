@@ -21,7 +21,17 @@ from typing import Final
 import msgspec
 
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, ResourceExhaustedError
-from hostd.fs.tree import Node, Tree, check_depth, directory, facts_of, place, split, whiteout
+from hostd.fs.tree import (
+    Node,
+    Tree,
+    check_depth,
+    directory,
+    facts_of,
+    nodes_in,
+    place,
+    split,
+    whiteout,
+)
 from hostd.shared.file_names import has_escapes, spell, unspell
 from hostd.shared.limits import TREE_DEPTH_MAX, VOLUME_NAMES_MAX
 
@@ -329,11 +339,11 @@ def _check_way(tree: Tree, path: bytes) -> None:
 
 
 def _timed(node: Node, now_ns: int) -> Node:
-    """Directories that are made on the way get the time of the change."""
-    if not node.is_dir:
-        return node
-    children = {name: _timed(child, now_ns) for name, child in node.children.items()}
-    return node.replace(children=children, mtime_ns=node.mtime_ns or now_ns)
+    """Give the time of the change to the directories that were made on the way, in place."""
+    for name, child in node.children.items():
+        if child.is_dir:
+            node.children[name] = _timed(child, now_ns)
+    return node.replace(children=node.children, mtime_ns=node.mtime_ns or now_ns)
 
 
 def removable_names(path: str) -> list[bytes]:
@@ -392,7 +402,7 @@ def with_copies(
         raise NotFoundError(f"volume has no directory {target!r} to copy into", path=target)
     added = 0
     for source, times in Counter(sources).items():
-        added += times * sum(1 for _ in Tree(find(tree, source)).walk())
+        added += times * sum(1 for _ in nodes_in(find(tree, source)))
         check_names_fit(entries, added)
     copies = []
     for source in sources:

@@ -9,6 +9,7 @@ so there is also a fixed limit to their length.
 from __future__ import annotations
 
 import functools
+import io
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -16,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from hostd.fs.erofs import write_index
+from hostd.fs.erofs import stream_index
 from hostd.fs.image import ImageStore
-from hostd.fs.tree import Node, Tree, directory, facts_of, merge_layer, place, whiteout
+from hostd.fs.tree import Node, Tree, directory, facts_of, merge_layer, nodes_in, place, whiteout
 from hostd.fs.versions.patches import INLINE_BYTES_MAX, Patch, Patches, composed, pieced
 from hostd.fs.versions.pieces import joined
 from hostd.fs.versions.view import View
@@ -45,10 +46,10 @@ class Change:
     """By how much the image grows."""
     has_hard_links: bool = False
     """A patch can neither hold nor count them."""
-    placed: set[int] = field(default_factory=set)
-    """Identities of the nodes that are no directories."""
-    unchanged: set[int] = field(default_factory=set)
-    """Identities of the layer's files that the image has already."""
+    placed: set[Node] = field(default_factory=set)
+    """The nodes that are no directories."""
+    unchanged: set[Node] = field(default_factory=set)
+    """The layer's files that the image has already."""
 
 
 def view_of(images: ImageStore, image: ImageId, *more: Node) -> View:
@@ -70,10 +71,10 @@ def change_of(view: View, layer: Node) -> Change:
 def _reduced(old: Node | None, new: Node, change: Change) -> Node | None:
     if old is not None and not (old.is_dir and new.is_dir and not new.opaque):
         if not new.is_dir and facts_of(old) == facts_of(new) and not change.has_hard_links:
-            change.has_hard_links = id(new) in change.placed or id(new) in change.unchanged
-            change.unchanged.add(id(new))
+            change.has_hard_links = new in change.placed or new in change.unchanged
+            change.unchanged.add(new)
             return None
-        for _, gone in Tree(old).walk():
+        for gone in nodes_in(old):
             _count(gone, change, -1)
         return new if new.is_whiteout else _reduced(None, new, change)
     if new.is_whiteout:
@@ -81,8 +82,8 @@ def _reduced(old: Node | None, new: Node, change: Change) -> Node | None:
     if old is None:
         _count(new, change, 1)
     if not new.is_dir:
-        change.has_hard_links |= id(new) in change.placed or id(new) in change.unchanged
-        change.placed.add(id(new))
+        change.has_hard_links |= new in change.placed or new in change.unchanged
+        change.placed.add(new)
         return new
     children = {}
     for name, node in new.children.items():
@@ -113,7 +114,8 @@ def save_patched(images: ImageStore, image: ImageId, change: Change, volume: str
     entries, base = manifest.entries + change.entries, images.manifest(images.base_of(image))
 
     room = patched_bytes_max(manifest.index_bytes + sum(each.pieced_bytes for each in parts))
-    is_too_long = ROW_BYTES_MIN * len(change.placed) + sum(each.size for each in parts) > room
+    rows = max(len(change.placed), change.entries)  # The second counts new directories too.
+    is_too_long = ROW_BYTES_MIN * rows + sum(each.size for each in parts) > room
     if change.has_hard_links or entries < base.entries // 2 or is_too_long:
         return None
     check_patch(change.patch)
@@ -157,7 +159,7 @@ def with_patch(
 
 def check_patch(layer: Node) -> None:
     """InvalidError unless an index could hold all that it brings."""
-    write_index(merge_layer(Tree(), Tree(layer)))
+    stream_index(merge_layer(Tree(), Tree(layer)), io.BytesIO(), io.BytesIO(), len, lambda _: None)
 
 
 def whole_tree(images: ImageStore, image: ImageId, *more: Node, sync: bool) -> Tree:
@@ -182,7 +184,7 @@ def _one_patch(
     patch = None
     for layer in (*images.patches_of(image), *more):
         patch = composed(patch, layer)
-    return None if patch is None else joined(images.cas, patch, sync=sync)
+    return joined(images.cas, patch, sync=sync) if patch is not None and pieced(patch) else patch
 
 
 def save_plain(
@@ -202,7 +204,8 @@ def save_plain(
     """
     more = () if change.patch is None else (change.patch,)
     base = images.base_of(image)
-    if change.has_hard_links or not images.is_streamed(base):
+    added = images.manifest(image).entries + change.entries - images.manifest(base).entries
+    if change.has_hard_links or not images.is_streamed(base, added):
         tree = whole_tree(images, image, *more, sync=sync)
         return images.save(tree, config, sync=sync, volume=volume, label=label)
     patch = _one_patch(images, image, more, sync=sync)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import stat
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from struct import Struct
 from typing import Final
 
@@ -47,6 +47,12 @@ class Summary:
         self.entries += len(blobs)
         self.size_bytes += sum(size for _, size in blobs)
         self._add_blobs(dict(blobs))
+
+    def count_once(self, further_names: Mapping[Node, int]) -> None:
+        """Correct the sum of sizes for hard links, which were added once for each name."""
+        self.size_bytes -= sum(
+            node.size * names for node, names in further_names.items() if stat.S_ISREG(node.mode)
+        )
 
     def count_blobs(self) -> int:
         """Return how many different blobs the files have."""

@@ -107,6 +107,7 @@ class _Children(Mapping[bytes, Node]):
                 found[name] = _directory(self._view, (), nid)
             else:
                 found[name] = index.node(nid)
+                self._view.saw_hard_link |= index.link_count(nid) > 1
         for name in patched:
             if (node := self._find(name, nids.get)) is not None:
                 found[name] = node

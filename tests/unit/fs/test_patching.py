@@ -178,6 +178,34 @@ def test_a_large_index_that_is_not_in_our_form_is_refused(images, monkeypatch):
         images.check_index(image)
 
 
+def test_a_huge_tree_with_hard_links_is_streamed_into_the_same_image(images, monkeypatch):
+    twin, link = blob_file(images.cas.put_bytes(bytes(2_000)), 2_000), symlink(b"target")
+    files = {"a/1": twin, "a/2": twin, "b/1": small_file(b"1"), "c/1": twin, "c/2": link, "l": link}
+    tree, other = (merge_layer(Tree(), Tree(layer_of(**files))) for _ in range(2))
+    expected = images.save(other, ImageConfig())
+    monkeypatch.setattr("hostd.fs.image.HUGE_ENTRIES", 5)
+    assert images.save(tree, ImageConfig()) == expected
+    assert tree.root.packed is None
+
+
+def test_a_huge_tree_may_not_have_a_directory_twice(images, monkeypatch):
+    monkeypatch.setattr("hostd.fs.image.HUGE_ENTRIES", 1)
+    with pytest.raises(InvalidError, match="two places"):
+        images.save(
+            Tree(directory(children=dict.fromkeys((b"a", b"b"), directory()))), ImageConfig()
+        )
+
+
+def test_removing_a_directory_with_one_name_of_a_hard_link_keeps_the_size(images):
+    twin = small_file(b"12345")
+    tree = merge_layer(
+        Tree(), Tree(layer_of(**{"d/e/twin": twin, "twin": twin, "other": small_file(b"")}))
+    )
+    files = layer_of(**{f"more/{n}": small_file(b"") for n in range(9)})
+    image = images.save(merge_layer(tree, Tree(files)), ImageConfig())
+    assert images.manifest(commit(images, image, layer_of(d=whiteout()))).size_bytes == 5
+
+
 def test_hard_links_stay_in_a_large_image(images, monkeypatch):
     monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 1)
     monkeypatch.setattr(patching, "PATCHED_BYTES_MAX", 0)
