@@ -21,6 +21,8 @@ import msgspec
 
 from hostd.build import pins
 from hostd.build.agents import Agents
+from hostd.build.archives.adding import add_in_pool
+from hostd.build.archives.assembler import Assembler
 from hostd.build.attachments import PACKAGES_DIR, Attachments, Granted
 from hostd.build.caches import Caches
 from hostd.build.copying import CopyWork, Source
@@ -42,6 +44,7 @@ from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ContainerStartError, Error, ImageBuildError, InvalidError
 from hostd.fs import CAS, ImageStore, RootFS, Tree, apply_upper
 from hostd.fs.saving.overlay import REDIRECT
+from hostd.fs.unpacked.assembly import WrittenIndex
 from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
@@ -123,16 +126,38 @@ class Executor:
         Raises:
             DockerfileError, InvalidError: it does not fit the image.
             BlobMissingError, BlobCorruptError: of a copied file.
+            LargeArchiveError: the step needs ``add_large``.
         """
+        put = partial(asyncio.to_thread, self._put, step, parent, digests)
+        return await self._placing(step, parent, put)
+
+    async def add_large(
+        self, step: PlannedStep, parent: ImageId, digests: Mapping[str, Digest], pool: Assembler
+    ) -> WrittenIndex:
+        """Do an ADD in the pool. It raises the errors of ``put`` and of ``Assembler.merge``."""
+        assert isinstance(step.work, CopyWork), step.text
+        await self._fs.have_index(parent)
+        tree = await asyncio.to_thread(self._images.tree_on_demand, parent)
+        add = partial(add_in_pool, pool, parent, step.work, self._images, digests)
+        return await self._placing(step, tree, add)
+
+    def assembler(self, owner: str) -> Assembler:
+        """Return the scratch space that ``add_large`` needs."""
+        return Assembler(self._cas, owner)
+
+    async def _placing[T](
+        self, step: PlannedStep, parent: Tree, place: Callable[[], Awaitable[T]]
+    ) -> T:
+        """Fetch the blobs that ``place`` reads, and give its errors the step's position."""
         try:
             if isinstance(step.work, CopyWork | DirectoryWork) and step.work.owner:
                 for blob in account_blobs(parent):
                     await self._fs.have_blob(blob)
             try:
-                return await asyncio.to_thread(self._put, step, parent, digests)
+                return await place()
             except BlobMissingError:  # A spare copy was dropped while earlier steps ran.
                 await self._layers.uploaded([step])
-                return await asyncio.to_thread(self._put, step, parent, digests)
+                return await place()
         except InvalidError as error:
             if step.position is None:
                 raise

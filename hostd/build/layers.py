@@ -150,6 +150,9 @@ class Layers:
             StorageFullError: no space is left.
         """
         image = await self.store(tree, config, parent)
+        return await self._noted(image, keys, parent)
+
+    async def _noted(self, image: ImageId, keys: Iterable[str], parent: ImageId | None) -> ImageId:
         self.handed_out.add(image)
         noted = [self.note(image, keys)]
         if parent is not None and parent != image:
@@ -158,7 +161,12 @@ class Layers:
         return image
 
     async def save_written(
-        self, index: WrittenIndex, config: ImageConfig, keys: Iterable[str]
+        self,
+        index: WrittenIndex,
+        config: ImageConfig,
+        keys: Iterable[str],
+        *,
+        parent: ImageId | None = None,
     ) -> ImageId:
         """As ``save``, for a tree whose index the pool has written."""
 
@@ -167,10 +175,7 @@ class Layers:
             python = python_of(View(IndexReader(path), ()).tree, config)
             return self._images.save_index(path, index.summary, config, python=python)
 
-        image = await asyncio.to_thread(save)
-        self.handed_out.add(image)
-        await self.note(image, keys)
-        return image
+        return await self._noted(await asyncio.to_thread(save), keys, parent)
 
     async def index_path(self, image: ImageId) -> str:
         """Return the file with the index of an image that ``save_written`` has stored."""

@@ -13,24 +13,33 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from hostd.build.binding import source_of_tree
 from hostd.build.compression import Pieces, decompressed
 from hostd.build.copying import CopyWork, Entry, Source
 from hostd.build.permissions import applied
 from hostd.build.steps import DirectoryWork
-from hostd.build.unpacking import unpack_stream
+from hostd.build.unpacking import ListingBudget, unpack_stream
 from hostd.errors import InvalidError
 from hostd.fs import ImageStore, Node, Tree, directory, merge_layer, place, symlink
 from hostd.fs.image import SOURCE_MTIME_NS
-from hostd.fs.tree import check_depth
+from hostd.fs.tree import check_depth, nodes_in
 from hostd.ids import Digest
 from hostd.memory import PIECE_BYTES
 
 ACCOUNTS_BYTES_MAX = 1 << 20
 """Of /etc/passwd: some ten thousand users."""
 _USERS, _GROUPS = b"/etc/passwd", b"/etc/group"
+UNPACKED_NAMES_MAX = 100_000
+UNPACKED_BYTES_MAX = 64 << 20
+"""The daemon itself unpacks the archives of an ADD up to this ``ListingBudget``."""
+
+
+class LargeArchiveError(Exception):
+    """The archives of an ADD are too large to be unpacked in the daemon. Nothing was changed."""
 
 
 def place_directory(parent: Tree, work: DirectoryWork, images: ImageStore) -> Tree:
@@ -62,39 +71,92 @@ def place_copies(
         InvalidError: a destination is of the wrong kind, the owner is not known, or an archive is
             damaged.
         BlobMissingError, BlobCorruptError: of a file's content.
+        LargeArchiveError: the step is one for ``archives/adding.py``.
     """
-    seen = Tree() if work.is_linked else parent
-    layer = _Layer(seen, owner_ids(parent, work.owner or "", images))
-    destination = seen.resolve(os.fsencode(work.destination))
-    into = work.into_directory or _is_directory(seen, destination)
-    if len(work.sources) > 1 and any(
-        isinstance(s, Source) and s.is_directory for s in work.sources
-    ):
-        into = True
-    if len(work.sources) > 1 and not into:
-        raise InvalidError(
-            f"several files match, and {work.destination} is not a directory",
-            hint=f"write {work.destination}/",
-        )
-    now_ns = time.time_ns()
+    copier = Copier(work, owner_ids(parent, work.owner or "", images))
+    budget = ListingBudget(UNPACKED_NAMES_MAX, UNPACKED_BYTES_MAX)
+
+    def files_of(source: Source) -> Files:
+        if work.unpack and (tree := _unpacked(source, images, digests, budget)) is not None:
+            return copier.files_of_archive(tree)
+        return copier.files_of(source, images, digests)
+
+    return copier.place(parent, map(files_of, sources_of(work)))
+
+
+def sources_of(work: CopyWork) -> Iterator[Source]:
+    """Yield the sources of a step that is about to be done."""
     for source in work.sources:
-        owned: dict[int, Node] = {}
         assert isinstance(source, Source), "the sources of a step are bound before it is done"
-        if work.unpack and (unpacked := _unpacked(source, images, digests)) is not None:
-            source = unpacked
-        layer.directory_mtime_ns = _directory_time(source)
-        at = destination
-        if into and not source.is_directory:
-            at = _join(destination, os.fsencode(source.name))
-        if source.is_directory:
-            layer.make_directories(at)
-        for entry in source.entries:
+        yield source
+
+
+class Files(NamedTuple):
+    """The nodes that one source brings, with the owners and modes that they will have."""
+
+    name: str
+    is_directory: bool
+    directory_mtime_ns: int
+    nodes: Iterable[tuple[bytes, Node]]
+    """Each has its path below the source. Directories come first, and without their children."""
+
+
+@dataclass(frozen=True, slots=True)
+class Copier:
+    """Does one COPY or ADD. Only ``files_of`` needs the store, so the pool can do the rest."""
+
+    work: CopyWork
+    owner: tuple[int, int]
+    now_ns: int = field(default_factory=time.time_ns)
+
+    def files_of(self, source: Source, images: ImageStore, digests: Mapping[str, Digest]) -> Files:
+        """Return the files of a source that is not unpacked."""
+        owned: dict[Node, Node] = {}
+
+        def node_of(entry: Entry) -> Node:
             if entry.node is not None:
-                node = _foreign(entry.node, work, layer.owner, owned)
-            else:
-                node = _node(entry, work, layer.owner, images, digests, now_ns)
-            layer.put(_join(at, os.fsencode(entry.path)), node)
-    return layer.over(parent)
+                return _foreign(entry.node, self.work, self.owner, owned)
+            return _node(entry, self.work, self.owner, images, digests, self.now_ns)
+
+        nodes = ((os.fsencode(entry.path), node_of(entry)) for entry in source.entries)
+        return Files(source.name, source.is_directory, _directory_time(source), nodes)
+
+    def files_of_archive(self, tree: Tree) -> Files:
+        """Return the files of an unpacked archive, whose nodes belong to no other tree."""
+        owned: dict[Node, Node] = {}
+        is_unchanged = self.work.owner is None and self.work.mode is None
+
+        def node_of(node: Node) -> Node:
+            own = node.replace(children={}) if node.is_dir else node
+            return own if is_unchanged else _foreign(own, self.work, self.owner, owned)
+
+        nodes = ((path[1:], node_of(node)) for path, node in tree.walk() if path != b"/")
+        return Files("", True, tree.root.mtime_ns, nodes)
+
+    def place(self, parent: Tree, sources: Iterable[Files]) -> Tree:
+        """Return a tree with the files of all of the step's sources in it."""
+        work = self.work
+        seen = Tree() if work.is_linked else parent
+        layer = _Layer(seen, self.owner)
+        destination = seen.resolve(os.fsencode(work.destination))
+        into = work.into_directory or _is_directory(seen, destination)
+        if len(work.sources) > 1 and any(each.is_directory for each in sources_of(work)):
+            into = True
+        if len(work.sources) > 1 and not into:
+            raise InvalidError(
+                f"several files match, and {work.destination} is not a directory",
+                hint=f"write {work.destination}/",
+            )
+        for source in sources:
+            layer.directory_mtime_ns = source.directory_mtime_ns
+            at = destination
+            if into and not source.is_directory:
+                at = _join(destination, os.fsencode(source.name))
+            if source.is_directory:
+                layer.make_directories(at)
+            for path, node in source.nodes:
+                layer.put(_join(at, path), node)
+        return layer.over(parent)
 
 
 def _directory_time(source: Source) -> int:
@@ -105,20 +167,20 @@ def _directory_time(source: Source) -> int:
     return max(filter(None, times), default=SOURCE_MTIME_NS)
 
 
-def _foreign(node: Node, work: CopyWork, owner: tuple[int, int], owned: dict[int, Node]) -> Node:
+def _foreign(node: Node, work: CopyWork, owner: tuple[int, int], owned: dict[Node, Node]) -> Node:
     """A file of another image or an archive: it keeps what the step does not change.
 
     Always a new node, since one node under two names is a hard link; ``owned`` keeps those that the
     source has.
     """
-    known = owned.get(id(node))
+    known = owned.get(node)
     if known is None:
         uid, gid = (node.uid, node.gid) if work.owner is None else owner
         mode = stat.S_IMODE(node.mode)
         if not stat.S_ISLNK(node.mode):
             mode = applied(work.mode, mode, is_directory=node.is_dir)
         mode |= stat.S_IFMT(node.mode)
-        known = owned[id(node)] = node.replace(uid=uid, gid=gid, mode=mode)
+        known = owned[node] = node.replace(uid=uid, gid=gid, mode=mode)
     return known
 
 
@@ -280,17 +342,35 @@ def _accounts(tree: Tree, path: bytes, images: ImageStore) -> Iterator[list[str]
 # --- archives -------------------------------------------------------------------------------------
 
 
-def _unpacked(source: Source, images: ImageStore, digests: Mapping[str, Digest]) -> Source | None:
-    """What ADD makes of a tar archive; None: it is none, and is copied as it is."""
+@contextmanager
+def opened_archive(
+    source: Source, images: ImageStore, digests: Mapping[str, Digest]
+) -> Iterator[Pieces | None]:
+    """Give the bytes of a source that ADD unpacks, or None if it is copied as it is."""
     if source.is_directory or source.is_download or source.entries[0].kind != "file":
-        return None
+        yield None
+        return
     digest = _content(source.entries[0], images, digests)
     with os.fdopen(images.cas.open(digest), "rb") as file:
         pieces = Pieces(iter(lambda: file.read(PIECE_BYTES), b""))
-        if not is_archive(pieces.look(PIECE_BYTES)):
+        yield pieces if is_archive(pieces.look(PIECE_BYTES)) else None
+
+
+def _unpacked(
+    source: Source, images: ImageStore, digests: Mapping[str, Digest], budget: ListingBudget
+) -> Tree | None:
+    """Return the tree of a source that is an archive, and take its names from the budget."""
+    with opened_archive(source, images, digests) as archive:
+        if archive is None:
             return None
-        tree = unpack_stream(pieces, images.cas).tree
-    return source_of_tree(source.name, tree)
+        try:
+            unpacked = unpack_stream(archive, images.cas, budget=budget)
+        except InvalidError as error:
+            if error.fields.get("is_too_large"):
+                raise LargeArchiveError from None
+            raise
+    budget.names_max -= sum(len(node.children) for node in nodes_in(unpacked.tree.root))
+    return unpacked.tree
 
 
 def is_archive(head: bytes) -> bool:

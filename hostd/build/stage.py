@@ -26,6 +26,7 @@ from hostd.build.downloads import Downloads
 from hostd.build.eventlog import EventLog
 from hostd.build.executor import Executor
 from hostd.build.layers import Layers
+from hostd.build.placing import LargeArchiveError
 from hostd.build.projects import Reports
 from hostd.build.python.other_images import installs_packages
 from hostd.build.recipe import base_key, image_key, layer_keys
@@ -35,7 +36,7 @@ from hostd.build.source_times import has_timed_files, with_present_times
 from hostd.build.steps import PlannedStep, RunWork
 from hostd.errors import BlobError, CancelledError, ImageBuildError
 from hostd.fs import Tree
-from hostd.ids import ImageId
+from hostd.ids import Digest, ImageId
 from hostd.model import BuildRequest, ImageConfig
 from hostd.runtime.placed import Requester
 
@@ -393,10 +394,26 @@ class Stage:
             with self._step(number, step.text) as output:
                 if step.warning:
                     output.text(f"warning: {step.warning}", is_error=True)
-                if step.work is not None:
+                if step.work is None:
+                    continue
+                with contextlib.suppress(LargeArchiveError):
                     before = tree or await self._tree(image)
                     tree = await self._shop.executor.put(step, before, digests)
+                    continue
+                if tree is not None or image is None:
+                    image = await self._save(tree or Tree(), number - 1, image)
+                image, tree = await self._add_large(number, step, image, digests), None
         return image, tree
+
+    async def _add_large(
+        self, number: int, step: PlannedStep, parent: ImageId, digests: Mapping[str, Digest]
+    ) -> ImageId:
+        """Do an ADD in the pool, and store its result at once, as that of a RUN is."""
+        shop = self._shop
+        async with shop.executor.assembler(shop.requester.owner) as assembler:
+            index = await shop.executor.add_large(step, parent, digests, assembler)
+            config, keys = self._config_after(number), [self._keys[number]]
+            return await shop.layers.save_written(index, config, keys, parent=parent)
 
     async def _run(self, number: int, step: PlannedStep, parent: ImageId) -> ImageId:
         key = self._keys[number]
@@ -437,13 +454,16 @@ class Stage:
 
     async def _save(self, tree: Tree, number: int, parent: ImageId | None) -> ImageId:
         """Store what the first ``number`` steps made, with the configuration that follows it."""
-        last = number
-        while last < len(self._steps) and self._steps[last].work is None:
-            last += 1
-        config = self._steps[last - 1].config if last else self._base.config
+        config = self._config_after(number)
         if self._project is not None and number == len(self._steps):
             config = await self._shop.reports.activated(config, tree)
         return await self._shop.layers.save(tree, config, [self._keys[number]], parent=parent)
+
+    def _config_after(self, number: int) -> ImageConfig:
+        """Return the configuration with which the next step that changes files begins."""
+        while number < len(self._steps) and self._steps[number].work is None:
+            number += 1
+        return self._steps[number - 1].config if number else self._base.config
 
     async def _finish(self, tree: Tree | None, image: ImageId | None) -> ImageId:
         """The image with the final configuration."""

@@ -25,7 +25,7 @@ from hostd.fs.behind import BLOB_BYTES_MAX, WriteBehind
 from hostd.fs.erofs_format import INLINE_MAX, NAME_MAX
 from hostd.fs.tree import too_deep
 from hostd.fs.unpacked.entries import NO_NAMES, WHITEOUT, Entry, too_many_names, tree_of
-from hostd.shared.limits import ADDED_LISTING_BYTES_MAX, ADDED_NAMES_MAX, TREE_DEPTH_MAX
+from hostd.shared.limits import IMAGE_LISTING_BYTES_MAX, IMAGE_NAMES_MAX, TREE_DEPTH_MAX
 
 SMALL_MAX = BLOB_BYTES_MAX
 """Up to this size a file is read whole."""
@@ -51,8 +51,8 @@ class Unpacked:
 class ListingBudget:
     """The limits of the entries of one archive. Several layers of a request share the bytes."""
 
-    names_max: int
-    bytes_max: int
+    names_max: int = IMAGE_NAMES_MAX
+    bytes_max: int = IMAGE_LISTING_BYTES_MAX
     spent_bytes: int = 0
 
     def spend(self, member: tar.Member) -> None:
@@ -66,7 +66,8 @@ class ListingBudget:
         if self.spent_bytes > self.bytes_max:
             raise InvalidError(
                 f"archive has more than {self.bytes_max >> 20} MiB of paths, links, extended"
-                f" attributes and files of up to {INLINE_MAX:,} bytes"
+                f" attributes and files of up to {INLINE_MAX:,} bytes",
+                is_too_large=True,
             )
 
 
@@ -75,19 +76,22 @@ def unpack(pieces: Iterable[bytes], cas: CAS, *, is_layer: bool = False) -> Unpa
     return unpack_stream(Pieces(pieces), cas, is_layer=is_layer)
 
 
-def unpack_stream(source: Pieces, cas: CAS, *, is_layer: bool = False) -> Unpacked:
+def unpack_stream(
+    source: Pieces, cas: CAS, *, is_layer: bool = False, budget: ListingBudget | None = None
+) -> Unpacked:
     """Read an archive, plain or compressed. Blobs are on disk after the next ``CAS.sync``.
 
-    The tree is built in this process, so the limits are lower than in ``archives/assembler.py``.
+    The tree is built in this process, whereas ``archives/assembler.py`` leaves it to the pool.
 
     Args:
         is_layer: names that begin with ``.wh.`` say what is gone (OCI image layers).
+        budget: lower limits than an import's. Errors beyond them have the field ``is_too_large``.
 
     Raises:
         InvalidError: it is no archive, is damaged or cut off, too large, or cannot be meant.
         StorageFullError: no space is left.
     """
-    budget = ListingBudget(ADDED_NAMES_MAX, ADDED_LISTING_BYTES_MAX)
+    budget = budget or ListingBudget()
     archive = ArchiveReader(source, budget, is_layer=is_layer)
     with archive.entries(cas) as entries:
         tree = tree_of(entries, budget.names_max)

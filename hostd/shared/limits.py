@@ -110,19 +110,12 @@ ARCHIVE_IMAGES_MAX = 1_000
 ARCHIVE_JSON_BYTES_MAX = 64 << 20
 """The manifests and configurations in an archive of images together."""
 IMAGE_NAMES_MAX = 2_000_000
-"""The files and directories of an image that is pulled or imported, and those of each layer.
+"""The files and directories of a pulled or imported image, a layer, or an archive in `ADD`.
 
 Each takes about 700 bytes in a process of the pool. The largest images seen have 500,000.
 """
 IMAGE_LISTING_BYTES_MAX = 512 << 20
-"""The paths, links, extended attributes and files of up to 1 KiB in one pull or import."""
-ADDED_NAMES_MAX = 200_000
-"""The files and directories of an archive or a repository in `ADD`. `RUN` can unpack a larger one.
-
-The daemon itself holds the tree of a build step.
-"""
-ADDED_LISTING_BYTES_MAX = 128 << 20
-"""The paths, links, extended attributes and files of up to 1 KiB in such an archive."""
+"""The paths, links, extended attributes and files of up to 1 KiB in one pull, import or `ADD`."""
 COMPRESSION_RATIO_MAX = 250
 """The factor by which an archive grows when it is decompressed, once that has given 1 GiB.
 

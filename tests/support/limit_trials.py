@@ -456,25 +456,16 @@ def many_attributes(daemon, amount, _):
 
 
 def add(daemon, members):
-    data = b"".join(archive(members))
+    packer = zstandard.ZstdCompressor(level=1).compressobj()
+    data = b"".join(map(packer.compress, archive(members))) + packer.flush()
     digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
     daemon.send("PUT", f"/blobs/{digest}", data)
     build(daemon, "ADD a.tar /a/", [{"path": "a.tar", "digest": digest, "size_bytes": len(data)}])
 
 
-@trial("ADDED_NAMES_MAX", times=2, long=("below", "beyond"))
+@trial("IMAGE_NAMES_MAX", times=1.1, long=("below", "beyond"), cap_bytes=4 << 30)
 def many_added_files(daemon, amount, _):
-    add(daemon, empty_files(amount))
-
-
-@trial("ADDED_NAMES_MAX", times=10, long=("below",))
-def many_added_directories(daemon, amount, _):
-    add(daemon, deep_paths(amount))
-
-
-@trial("ADDED_LISTING_BYTES_MAX", times=2, long=("below", "beyond"))
-def many_added_attributes(daemon, amount, _):
-    add(daemon, attributes(amount))
+    add(daemon, empty_files(amount - 2_000))  # The base image has names too.
 
 
 def file_of(pieces, size):

@@ -23,7 +23,6 @@ from hostd.fs.unpacked.entries import encoded
 from hostd.pool.budget import INPUT_TASK_BYTES
 from hostd.pool.processes import POOL
 from hostd.pool.tasks import Lane
-from hostd.shared.limits import IMAGE_LISTING_BYTES_MAX, IMAGE_NAMES_MAX
 
 
 class ListedLayer(NamedTuple):
@@ -36,14 +35,14 @@ class ListedLayer(NamedTuple):
 
 
 class Assembler:
-    """The scratch files of one import or pull. They are deleted when the ``async with`` ends."""
+    """The scratch files of one import, pull or ADD. They go when the ``async with`` ends."""
 
     def __init__(self, cas: CAS, owner: str) -> None:
         self._cas = cas
         self._lane = Lane("unpacking an image", owner)
         self._directory = cas.scratch_name()
         self._numbers = itertools.count()
-        self._budget = ListingBudget(IMAGE_NAMES_MAX, IMAGE_LISTING_BYTES_MAX)
+        self._budget = ListingBudget()
 
     async def __aenter__(self) -> Self:
         with storage_errors():
@@ -79,9 +78,15 @@ class Assembler:
         """Write an index from which a later pull can read a layer. Raises as ``merge``."""
         return await self._in_pool(partial(write_kept, layer, self._new_path()))
 
-    async def _in_pool[T](self, call: Callable[[], T]) -> T:
+    async def write(self, task: Callable[[str, int], WrittenIndex], index: int) -> WrittenIndex:
+        """Run a task that gets a path for its output and an open index. Raises as ``merge``."""
+        return await self._in_pool(partial(task, self._new_path()), index)
+
+    async def _in_pool[T](self, call: Callable[..., T], *descriptors: int) -> T:
         with storage_errors():
-            return await POOL.run(call, self._lane, memory_bytes=INPUT_TASK_BYTES)
+            return await POOL.run(
+                call, self._lane, descriptors=descriptors, memory_bytes=INPUT_TASK_BYTES
+            )
 
     def _new_path(self) -> str:
         return f"{self._directory}/{next(self._numbers)}"

@@ -37,27 +37,29 @@ class WrittenIndex(NamedTuple):
 def write_merged(layers: Sequence[LayerFile], outputs: Mapping[int, str]) -> list[WrittenIndex]:
     """Write the indexes of the lowest layers together. ``outputs`` has a path for each count."""
     tree = Tree()
-    written = [_write(tree, outputs[0])] if 0 in outputs else []
+    written = [write_tree(tree, outputs[0])] if 0 in outputs else []
     for count, layer in enumerate(layers, 1):
-        tree = merge_layer(tree, _read(layer))
+        tree = merge_layer(tree, read_layer(layer))
         if count in outputs:
-            written.append(_write(tree, outputs[count]))
+            written.append(write_tree(tree, outputs[count]))
     return written
 
 
 def write_kept(layer: LayerFile, output: str) -> WrittenIndex:
     """Write the index of one layer with its marks."""
-    return _write(Tree(_mapped(_read(layer).root, _encode_marks)), output)
+    return write_tree(Tree(_mapped(read_layer(layer).root, _encode_marks)), output)
 
 
-def _read(layer: LayerFile) -> Tree:
+def read_layer(layer: LayerFile) -> Tree:
+    """Return the tree that a file describes."""
     if layer.form == "listing":
         return tree_of(read_listing(layer.path), IMAGE_NAMES_MAX)
     tree = IndexReader(Path(layer.path)).to_tree()
     return Tree(_mapped(tree.root, _decode_marks)) if layer.form == "kept" else tree
 
 
-def _write(tree: Tree, path: str) -> WrittenIndex:
+def write_tree(tree: Tree, path: str) -> WrittenIndex:
+    """Write the index of a tree. Raises InvalidError if it has too many names."""
     summary = FinalSummary(TreeSummary(tree))
     if summary.entries > IMAGE_NAMES_MAX:
         raise too_many_names(IMAGE_NAMES_MAX)

@@ -56,6 +56,7 @@ def too_many_names(names_max: int) -> InvalidError:
     return InvalidError(
         f"archive has more than {names_max:,} files and directories",
         hint="keep data in a volume, and pack its small files into archives",
+        is_too_large=True,
     )
 
 

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from hostd.build.placing import UNPACKED_NAMES_MAX
 from hostd.shared import limits
 from scripts.reference.limits import declared
 from tests.daemon_process import shared_data_dir
@@ -16,16 +17,6 @@ from tests.support.small_lab import busybox_root
 pytestmark = [pytest.mark.root, pytest.mark.real_start, pytest.mark.timeout(1_800)]
 PEAK_BYTES_MAX = 500 * MIB
 LIMITS = {each.name: each for each in declared()}
-ABOVE_THE_TARGET = {("below", "many_directories")}
-"""The daemon survives these inputs, but its peak is too high."""
-CONFIRMED = {
-    ("below", "one_file_under_many_names"),
-    ("below", "large_argument"),
-    ("below", "many_added_files"),
-    ("below", "sparse_file"),
-    ("beyond", "large_argument"),
-}
-"""The long trials that have been seen to pass. The others may fail until they are added here."""
 
 
 @pytest.fixture(scope="module")
@@ -40,10 +31,6 @@ def daemon(tmp_path_factory):
 def trials(side):
     for name, trial in TRIALS.items():
         marks = [pytest.mark.long] if side in trial.long else []
-        if (side, name) in ABOVE_THE_TARGET:
-            marks.append(pytest.mark.xfail(reason="the daemon holds the whole tree", strict=True))
-        elif marks and (side, name) not in CONFIRMED:
-            marks.append(pytest.mark.xfail(reason="it has not been run yet", strict=False))
         yield pytest.param(trial, id=name, marks=marks)
 
 
@@ -79,4 +66,25 @@ def test_a_small_archive_that_needs_too_much_memory_fails_alone(daemon):
     with pytest.raises(Refusal, match="needs more memory than the limit of 768 MiB"):
         limit_trials.import_files(daemon, limit_trials.deep_paths(limits.IMAGE_NAMES_MAX))
     limit_trials.import_images(daemon)
+    check_peak(daemon)
+
+
+def test_a_small_archive_that_needs_too_much_memory_fails_only_its_build(daemon):
+    daemon.begin_measuring(CAP_BYTES)
+    with pytest.raises(Refusal, match="needs more memory than the limit of 768 MiB"):
+        limit_trials.add(daemon, limit_trials.deep_paths(limits.IMAGE_NAMES_MAX))
+    check_peak(daemon)
+
+
+def test_the_steps_around_a_large_archive_keep_their_files(daemon, tmp_path):
+    members = [*limit_trials.deep_paths(UNPACKED_NAMES_MAX), limit_trials.member(b"f", b"added ")]
+    (tmp_path / "a.tar").write_bytes(b"".join(limit_trials.archive(members)))
+    (tmp_path / "note").write_text("copied ")
+    (tmp_path / "Dockerfile").write_text(
+        f"FROM {BOX}\nCOPY note /before\nADD --chown=7 a.tar note /a/\nENV LAST=set\n"
+        "RUN echo $(cat /before /a/f /a/note) $LAST $(stat -c %u /a/f /a/note) >/seen\n"
+        'RUN test "$(cat /seen)" = "copied added copied set 7 7"\n'
+    )
+    daemon.begin_measuring(CAP_BYTES)
+    daemon.run("build", ".", cwd=tmp_path)
     check_peak(daemon)

@@ -1,5 +1,6 @@
 """COPY, ADD and WORKDIR on trees: destinations, links of the image, owners, archives."""
 
+import asyncio
 import bz2
 import gzip
 import io
@@ -8,15 +9,22 @@ import stat
 import subprocess
 import tarfile
 import time
+from pathlib import Path
 
 import pytest
 
+from hostd.build import placing
+from hostd.build.archives.adding import add_in_pool
+from hostd.build.archives.assembler import Assembler
 from hostd.build.copying import CopyWork, Entry, Source
 from hostd.build.permissions import applied, parse_permissions
 from hostd.build.placing import is_archive, owner_ids, place_copies, place_directory
 from hostd.build.steps import DirectoryWork
 from hostd.errors import InvalidError
 from hostd.fs import CAS, ImageStore, Tree, directory, place, small_file, symlink
+from hostd.fs.index import IndexReader
+from hostd.fs.tree import differences, merge_layer
+from hostd.model import ImageConfig
 
 PASSWD = b"root:x:0:0::/root:/bin/sh\nme:x:1000:50::/:/bin/sh\nbroken\nodd:x:y:z::/:\n"
 GROUP = b"root:x:0:\nstaff:x:77:me\n"
@@ -248,3 +256,42 @@ def test_several_directories_are_merged_at_a_new_destination(parent, images):
     work = copy(folder("one", a=b"1"), folder("two", b=b"2"), text("c"), to="/new")
     tree = place_copies(parent, work, images, {})
     assert set(tree.lookup(b"/new").children) == {b"a", b"b", b"c"}
+
+
+def tar_with_links():
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w") as archive:
+        for name, content in (("bin/tool", b"t" * 5_000), ("new/deep/.wh.note", b"note")):
+            member = tarfile.TarInfo(name)
+            member.size, member.uid = len(content), 9
+            archive.addfile(member, io.BytesIO(content))
+        twin = tarfile.TarInfo("srv/twin")
+        twin.type, twin.linkname = tarfile.LNKTYPE, "bin/tool"
+        archive.addfile(twin)
+    return data.getvalue()
+
+
+@pytest.mark.parametrize("flags", [{}, {"owner": "me:staff", "mode": "g+w"}, {"is_linked": True}])
+def test_the_pool_adds_archives_as_the_daemon_does(parent, images, flags):
+    parent = merge_layer(Tree(), parent)
+    sources = text("a.tar", tar_with_links()), text("x", mtime_ns=5), text("b.tar", tar_bytes())
+    work = copy(*sources, text("plain", mtime_ns=5), to="/", unpack=True, **flags)
+    image = images.save(parent, ImageConfig())
+
+    async def in_pool():
+        async with Assembler(images.cas, "me") as assembler:
+            index = await add_in_pool(assembler, image, work, images, {})
+            return IndexReader(Path(index.path)).to_tree()
+
+    assert differences(asyncio.run(in_pool()), place_copies(parent, work, images, {})) == []
+
+
+@pytest.mark.parametrize(("limit", "amount"), [("NAMES", 10), ("BYTES", 70)])
+def test_the_archives_of_a_step_share_the_daemons_budget(
+    parent, images, monkeypatch, limit, amount
+):
+    monkeypatch.setattr(placing, f"UNPACKED_{limit}_MAX", amount)
+    archive = text("a.tar", tar_with_links())
+    place_copies(parent, copy(archive, to="/", unpack=True), images, {})
+    with pytest.raises(placing.LargeArchiveError):
+        place_copies(parent, copy(archive, archive, to="/", unpack=True), images, {})
