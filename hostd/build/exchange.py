@@ -12,7 +12,15 @@ import contextlib
 import datetime
 import re
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Container,
+    Iterator,
+    Sequence,
+)
 from dataclasses import dataclass
 from functools import partial
 
@@ -36,6 +44,8 @@ from hostd.fs import CAS, FileSystem, Tree
 from hostd.fs.fetching.away import HolderAwayError
 from hostd.fs.streaming.blocking import BlockingReader
 from hostd.fs.streaming.reader import blob_sizes
+from hostd.fs.tree import nodes_in
+from hostd.fs.versions.scanned_tree import LinkedTree, with_links
 from hostd.ids import Digest, ImageId
 from hostd.model import PushRequest, architectures
 from hostd.store import ImageRow, Store
@@ -49,7 +59,7 @@ _REPOSITORY = re.compile(r"[a-z0-9][a-z0-9._/:-]*")
 
 @dataclass(frozen=True, slots=True)
 class _Layer:
-    tree: Tree
+    tree: LinkedTree
     digest: str
     """Of the archive without compression."""
     size: int
@@ -134,9 +144,9 @@ class Exchange:
     async def files(self, row: ImageRow) -> AsyncGenerator[bytes]:
         """The files of an image as a plain archive."""
         await self._fs.have_index(row.id)
-        tree, reader = await self._layers.tree(row.id), BlockingReader(self._fs.reader)
+        tree, reader = await self._layers.linked_tree(row.id), BlockingReader(self._fs.reader)
         async with contextlib.aclosing(
-            produce(lambda: pack(tree, reader), self._threads)
+            produce(lambda: _packed(tree, reader), self._threads)
         ) as pieces:
             async for piece in pieces:
                 yield piece
@@ -162,9 +172,9 @@ class Exchange:
             architecture=await self._architecture_of(row.id) or architectures.own(),
         )
 
-    def _measured(self, tree: Tree, reader: BlockingReader) -> _Layer:
+    def _measured(self, tree: LinkedTree, reader: BlockingReader) -> _Layer:
         total = Sum()
-        for piece in pack(tree, reader):
+        for piece in _packed(tree, reader):
             total.add(piece)
         return _Layer(tree, total.digest, total.size)
 
@@ -184,7 +194,7 @@ class Exchange:
             yield _file(_path(_sum(data)), data)
         for layer in {layer.digest: layer for layer in layers}.values():
             yield tar.header(tar.Member(name=_path(layer.digest).encode(), size=layer.size))
-            yield from pack(layer.tree, reader)
+            yield from _packed(layer.tree, reader)
             yield b"\0" * (-layer.size % tar.BLOCK)
         yield tar.END
 
@@ -219,7 +229,7 @@ class Exchange:
         def packed() -> Iterator[bytes]:
             nonlocal plain
             plain = Sum()  # Each attempt begins anew.
-            return compressed(plain.over(pack(part.tree, reader)), kind)
+            return compressed(plain.over(_packed(part.tree, reader)), kind)
 
         stored = await registry.put_stream(lambda: produce(packed, self._threads))
         layer = msgspec.structs.replace(stored, media_type=f"{oci.OCI_LAYER}+{kind}")
@@ -235,9 +245,9 @@ class Exchange:
         """The image as what each image that it was made from added to the one below."""
         await self._fs.have_index(row.id)
         parts: list[_Part] = []
-        below, tree = None, Tree()
+        below, tree = None, with_links(Tree())
         for image in [*await self._ancestors(row.id), row.id]:
-            above = await self._layers.tree(image)
+            above = await self._layers.linked_tree(image)
             part = await asyncio.to_thread(changes, tree, above) if below else above
             if part is not None:
                 parts.append(_Part(below, image, part))
@@ -246,18 +256,24 @@ class Exchange:
 
     async def _ancestors(self, image: ImageId) -> list[ImageId]:
         """Those that can be had whole, the lowest first; what the others did is in the next one."""
-        found, known = [], await self._blobs_of(image)
+        found, known = [], await self._blobs_of(image, ())
         for ancestor in (await self._layers.ancestors(image))[-LAYERS_MAX + 1 :]:
             with contextlib.suppress(BlobError, HolderAwayError, NotFoundError):
-                blobs = await self._blobs_of(ancestor)
-                await self._fs.reader.check({e: blobs[e] for e in blobs.keys() - known.keys()})
+                blobs = await self._blobs_of(ancestor, known)
+                await self._fs.reader.check(blobs)
                 known |= blobs
                 found.append(ancestor)
         return found
 
-    async def _blobs_of(self, image: ImageId) -> dict[Digest, int]:
-        tree = await self._layers.tree(image)
-        return await asyncio.to_thread(blob_sizes, (node for _, node in tree.walk()))
+    async def _blobs_of(self, image: ImageId, known: Container[Digest | None]) -> dict[Digest, int]:
+        """Return the blobs of an image's files with their sizes, except for the known ones."""
+        tree = (await self._layers.linked_tree(image)).tree
+        files = (node for node in nodes_in(tree.root) if node.digest not in known)
+        return await asyncio.to_thread(blob_sizes, files)
+
+
+def _packed(part: LinkedTree, reader: BlockingReader) -> Iterator[bytes]:
+    return pack(part.tree, reader, part.links)
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,7 +282,7 @@ class _Part:
 
     below: ImageId | None
     image: ImageId
-    tree: Tree
+    tree: LinkedTree
 
 
 @dataclass(frozen=True, slots=True)

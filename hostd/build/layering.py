@@ -5,22 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from hostd.fs import Node, Tree, whiteout
-from hostd.fs.versions.tree_changes import Path, hard_links_of, node_at
+from hostd.fs.versions.scanned_tree import LinkedTree
+from hostd.fs.versions.tree_changes import Path
 
-_Links = Mapping[int, frozenset[Path]]
+_Links = Mapping[Node, frozenset[Path]]
 
 
-def changes(below: Tree, above: Tree) -> Tree | None:
+def changes(below: LinkedTree, above: LinkedTree) -> LinkedTree | None:
     """The layer that makes ``above`` of ``below``: with whiteouts, and all names of a hard link or
     none. None: they are the same.
     """
-    root = _changed(below.root, above.root, _links(below), _links(above))
-    return None if root is None else Tree(root)
-
-
-def _links(tree: Tree) -> _Links:
-    """The names of every file that has several."""
-    return {id(node_at(tree.root, path)): names for path, names in hard_links_of(tree.root).items()}
+    root = _changed(below.tree.root, above.tree.root, below.links, above.links)
+    return None if root is None else LinkedTree(Tree(root), above.links)
 
 
 def _changed(below: Node, above: Node, old: _Links, new: _Links) -> Node | None:
@@ -34,7 +30,7 @@ def _changed(below: Node, above: Node, old: _Links, new: _Links) -> Node | None:
             found = _changed(before, node, old, new)
             if found is not None:
                 children[name] = found
-        elif node is not before and _facts(node, new) != _facts(before, old):
+        elif (node is not before or node in new) and _facts(node, new) != _facts(before, old):
             children[name] = node
     for name in below.children.keys() - above.children.keys():
         children[name] = whiteout()
@@ -46,4 +42,4 @@ def _changed(below: Node, above: Node, old: _Links, new: _Links) -> Node | None:
 def _facts(node: Node, links: _Links) -> tuple[object, ...]:
     attributes = (node.mode, node.uid, node.gid, node.mtime_ns, node.rdev, node.xattrs)
     content = (node.target, node.digest, node.inline)
-    return (*attributes, *content, links.get(id(node)))
+    return (*attributes, *content, links.get(node))

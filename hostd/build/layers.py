@@ -25,9 +25,11 @@ from hostd.clock import Clock
 from hostd.errors import BlobError, Error, NotFoundError, PermissionDeniedError
 from hostd.fs import CAS, ImageManifest, ImageStore, Node, Tree
 from hostd.fs.fetching.away import HolderAwayError
+from hostd.fs.image import HUGE_ENTRIES
 from hostd.fs.index import IndexReader
 from hostd.fs.unpacked.assembly import WrittenIndex
 from hostd.fs.versions.extending import Extender
+from hostd.fs.versions.scanned_tree import LinkedTree, scanned, with_links
 from hostd.fs.versions.view import View
 from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
@@ -219,6 +221,17 @@ class Layers:
         """The tree of an image, which another host may have made; errors as ``config``."""
         await self._have(image)
         return await asyncio.to_thread(self._images.tree, image)
+
+    async def linked_tree(self, image: ImageId) -> LinkedTree:
+        """As ``tree``, for an export. The tree of a huge image is not held in memory."""
+        await self._have(image)
+
+        def read() -> LinkedTree:
+            if self._images.manifest(image).entries > HUGE_ENTRIES:
+                return scanned(self._images.open_index(image))
+            return with_links(self._images.tree(image))
+
+        return await asyncio.to_thread(read)
 
     async def fetch_files(self, files: Iterable[Node]) -> None:
         """Bring the content of regular files to this host."""

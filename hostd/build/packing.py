@@ -6,7 +6,7 @@ import hashlib
 import os
 import stat
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 from typing import Protocol
 
@@ -29,15 +29,19 @@ _KINDS = {
 }
 
 
-def pack(tree: Tree, source: CAS | BlockingReader) -> Iterator[bytes]:
+def pack(
+    tree: Tree, source: CAS | BlockingReader, links: Container[Node] | None = None
+) -> Iterator[bytes]:
     """The archive of a tree or layer, in pieces of about a MiB. Sockets are left out: tar has none.
+
+    With ``links``, only those nodes may have several names, and no others are remembered.
 
     Raises:
         BlobMissingError, BlobCorruptError: of a file's content.
     """
     content = partial(_content, cas=source) if isinstance(source, CAS) else source.files_in(tree)
     buffer = bytearray()
-    names: dict[int, bytes] = {}
+    names: dict[Node, bytes] = {}
     for path, node in tree.walk():
         name = b"./" if path == b"/" else path[1:] + (b"/" if node.is_dir else b"")
         if node.is_whiteout:
@@ -49,7 +53,7 @@ def pack(tree: Tree, source: CAS | BlockingReader) -> Iterator[bytes]:
         kind = _KINDS.get(stat.S_IFMT(node.mode))
         if kind is None:
             continue
-        first = names.setdefault(id(node), name)
+        first = names.setdefault(node, name) if links is None or node in links else name
         if first is not name:
             buffer += tar.header(_member(name, node, tar.HARD_LINK, target=first, size=0))
             continue

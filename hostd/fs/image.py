@@ -32,8 +32,8 @@ from hostd.errors import BlobCorruptError, InvalidError, NotFoundError, Resource
 from hostd.fs.cas import CAS, PIECE_BYTES
 from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
-from hostd.fs.erofs import stream_index, write_index
-from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, BlobFiles, label_field, with_label
+from hostd.fs.erofs import write_index
+from hostd.fs.erofs_format import INLINE_MAX, LABEL_OFFSET, label_field, with_label
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
 from hostd.fs.tree import (
@@ -54,7 +54,7 @@ from hostd.fs.versions.census import Census
 from hostd.fs.versions.derived_indexes import DerivedIndexes
 from hostd.fs.versions.patches import Patches, PatchStore
 from hostd.fs.versions.summary import Summary, TreeSummary
-from hostd.fs.versions.view import View, unchanged_blob_files
+from hostd.fs.versions.view import View
 from hostd.idle.caches import ExpiringCache
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
@@ -241,14 +241,21 @@ class ImageStore:
         return name
 
     def save_index(
-        self, path: Path, summary: Summary, config: ImageConfig, *, python: str | None
+        self,
+        path: Path,
+        summary: Summary,
+        config: ImageConfig,
+        *,
+        python: str | None,
+        volume: str = "",
     ) -> ImageId:
         """As ``save``, for a tree whose index has been written to a file."""
         with path.open("rb") as file, self.cas.writer() as blob:
             while piece := file.read(PIECE_BYTES):
                 blob.write(piece)
             index = blob.commit()
-        return self.save_manifest(self._describe(summary, index, blob.size, config, python))
+        manifest = self._describe(summary, index, blob.size, config, python)
+        return self.save_manifest(msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET))
 
     def save_streamed(
         self, tree: Tree, config: ImageConfig, *, sync: bool, volume: str, label: bytes
@@ -269,17 +276,9 @@ class ImageStore:
 
         ``linked`` is the result of ``further_names``.
         """
-        summary = Summary(tree.root)
-
-        def copied(directory: Node) -> BlobFiles | None:
-            if (files := unchanged_blob_files(directory)) is not None:
-                summary.add_blob_files(files.blobs)
-            return files
-
         scratch = os.path.dirname(self.cas.scratch_name())
         with storage_errors(), TemporaryFile(dir=scratch) as file:
-            with TemporaryFile(dir=scratch) as spare:
-                stream_index(tree, file, spare, summary.add, copied, linked)
+            summary = index_tasks.write_streamed(tree, linked, file, scratch)
             file.seek(LABEL_OFFSET)
             file.write(label_field(label))
             file.seek(0)
@@ -287,7 +286,6 @@ class ImageStore:
                 while piece := file.read(PIECE_BYTES):
                     blob.write(piece)
                 index = blob.commit()
-        summary.count_once(linked)
         return index, blob.size, summary
 
     def is_streamed(self, name: ImageId, added: int = 0) -> bool:

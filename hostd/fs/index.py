@@ -222,6 +222,14 @@ class IndexReader:
                 ]
                 stack.extend(reversed(children))
 
+    def hard_links(self) -> dict[int, list[bytes]]:
+        """Return the paths of each file that has several, by its nid."""
+        found: dict[int, list[bytes]] = {}
+        for path, nid in self.walk():
+            if self.link_count(nid) > 1 and not stat.S_ISDIR(self.stat(nid).mode):
+                found.setdefault(nid, []).append(path)
+        return found
+
     def digests(self) -> set[Digest]:
         """Every blob that the image needs."""
         return {name for name, _, _ in self.files_with_blobs()}

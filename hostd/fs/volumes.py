@@ -377,6 +377,10 @@ def without(tree: Tree, path: str, *, recursive: bool) -> Node:
     return layer
 
 
+class LargeCopyError(Exception):
+    """A copy has more names than its caller wants to hold in memory."""
+
+
 def with_copies(
     tree: Tree,
     sources: Sequence[str],
@@ -385,6 +389,7 @@ def with_copies(
     recursive: bool,
     now_ns: int,
     entries: int = 0,
+    names_max: int = VOLUME_NAMES_MAX,
 ) -> Node:
     """The layer with copies of these files, in the way of ``cp``: into a directory, or as a name.
 
@@ -395,6 +400,7 @@ def with_copies(
         NotFoundError: a source is not there, or several go to what is no directory.
         InvalidError: a path goes up; or a source is a directory, and ``recursive`` is not set.
         ResourceExhaustedError: the volume would have too many names.
+        LargeCopyError: the layer would have more than ``names_max`` names.
     """
     there = tree.lookup(tree.resolve(_given(target)))
     is_into = target.endswith("/") or (there is not None and there.is_dir)
@@ -404,6 +410,8 @@ def with_copies(
     for source, times in Counter(sources).items():
         added += times * sum(1 for _ in nodes_in(find(tree, source)))
         check_names_fit(entries, added)
+    if added > names_max:
+        raise LargeCopyError
     copies = []
     for source in sources:
         node = find(tree, source)

@@ -361,7 +361,7 @@ def large_argument(daemon, amount, directory):
 
 def build(daemon, text, context=()):
     step = {"op": "dockerfile", "text": f"FROM {BOX}\n{text}\n", "context": list(context)}
-    daemon.send("POST", "/builds", {"recipe": {"steps": [step]}})
+    return daemon.send("POST", "/builds", {"recipe": {"steps": [step]}}).get("image_id")
 
 
 @trial("INSTRUCTIONS_MAX", times=100)
@@ -460,7 +460,9 @@ def add(daemon, members):
     data = b"".join(map(packer.compress, archive(members))) + packer.flush()
     digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
     daemon.send("PUT", f"/blobs/{digest}", data)
-    build(daemon, "ADD a.tar /a/", [{"path": "a.tar", "digest": digest, "size_bytes": len(data)}])
+    return build(
+        daemon, "ADD a.tar /a/", [{"path": "a.tar", "digest": digest, "size_bytes": len(data)}]
+    )
 
 
 @trial("IMAGE_NAMES_MAX", times=1.1, long=("below", "beyond"), cap_bytes=4 << 30)

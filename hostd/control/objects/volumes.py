@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import os
 from collections.abc import Iterable, Sequence
@@ -18,7 +19,14 @@ from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedErr
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.cas import removing_files
 from hostd.fs.image import Described, SourceEntry
-from hostd.fs.volumes import check_names_fit, with_copies, with_files, with_tree, without
+from hostd.fs.volumes import (
+    LargeCopyError,
+    check_names_fit,
+    with_copies,
+    with_files,
+    with_tree,
+    without,
+)
 from hostd.ids import ImageId
 from hostd.linux import libc
 from hostd.model import (
@@ -43,6 +51,8 @@ from hostd.store.files.conflicts import DropConflicts
 from hostd.store.files.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
 from hostd.store.volumes import PruneVolume, SetQuota
 
+COPIED_NAMES_MAX = 100_000
+"""The pool makes a copy of more names."""
 MANY_FILES = 50_000
 """An upload of so many leaves enough freed memory behind to be worth giving back."""
 
@@ -164,9 +174,12 @@ class Volumes:
         )
         author = VolumeAuthor(title="copy", owner=user)
         await self.commit_waits.before_read(volume_id)
-        done = await self.volume_writer.change(
-            volume_id, edit, author=author, request_id=request_id
+        change = functools.partial(
+            self.volume_writer.change, volume_id, author=author, request_id=request_id
         )
+        with contextlib.suppress(LargeCopyError):
+            return (await change(functools.partial(edit, names_max=COPIED_NAMES_MAX))).version
+        done = await change(edit, in_pool=True)
         return done.version
 
     async def discard_conflict(self, conflict_id: int) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO
@@ -12,11 +12,13 @@ from typing import BinaryIO
 from blake3 import blake3
 
 from hostd.fs.erofs import stream_index
-from hostd.fs.erofs_format import LABEL_OFFSET, label_field
+from hostd.fs.erofs_format import LABEL_OFFSET, BlobFiles, label_field
 from hostd.fs.index import IndexReader
+from hostd.fs.tree import Node, Tree
 from hostd.fs.versions.amending import Amender
 from hostd.fs.versions.patches import composed, decode_layer
-from hostd.fs.versions.view import View
+from hostd.fs.versions.summary import Summary
+from hostd.fs.versions.view import View, unchanged_blob_files
 
 
 def write_amended(
@@ -35,6 +37,21 @@ def write_owned(uid: int, gid: int, spared: range, label: bytes, source: int, ta
     with _emptied(target) as out:
         out.write(IndexReader.of_descriptor(source).with_owner(uid, gid, spared=spared))
     os.pwrite(target, label_field(label), LABEL_OFFSET)
+
+
+def write_streamed(tree: Tree, linked: Mapping[Node, int], out: BinaryIO, scratch: str) -> Summary:
+    """Write a tree's index to an empty file. ``linked`` is the result of ``further_names``."""
+    summary = Summary(tree.root)
+
+    def copied(directory: Node) -> BlobFiles | None:
+        if (files := unchanged_blob_files(directory)) is not None:
+            summary.add_blob_files(files.blobs)
+        return files
+
+    with TemporaryFile(dir=scratch) as spare:
+        stream_index(tree, out, spare, summary.add, copied, linked)
+    summary.count_once(linked)
+    return summary
 
 
 def validate(hexdigest: str, scratch: str, index: int, *, is_streamed: bool) -> None:

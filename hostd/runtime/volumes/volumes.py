@@ -37,6 +37,7 @@ from hostd.model import ImageConfig
 from hostd.model.conflicts import PATHS_NAMED, RECOVERY, VolumeAuthor, kept_text, winners_text
 from hostd.runtime.volumes.commit_record import lost_files, save_lost, stored_path, written_paths
 from hostd.runtime.volumes.live.requests import LiveRequests, Request
+from hostd.runtime.volumes.pooled_change import save_in_pool
 from hostd.store import CommitVolume, ObjectRow, Store, VersionRow
 from hostd.store.files.conflicts import CommitRecord, RecordConflicts, WrittenPath
 from hostd.store.files.fences import Restraint
@@ -175,6 +176,7 @@ class VolumeWriter:
         *,
         author: VolumeAuthor = UNKNOWN_AUTHOR,
         request_id: str = "",
+        in_pool: bool = False,
     ) -> Committed:
         """Append the newest version with a client's change; durable when this returns.
 
@@ -183,13 +185,15 @@ class VolumeWriter:
             edit: gives the change as a layer; called again, in a thread, when another was faster.
             author: the user of the client.
             request_id: of a request that may be repeated; see ``Store.propose_once``.
+            in_pool: the layer is too large for the daemon's memory. ``edit`` must be picklable.
 
         Raises:
             NotFoundError: there is no such volume; or what ``edit`` raises.
         """
 
         async def make(image: ImageId) -> tuple[ImageId, CommitRecord]:
-            changed, written = await self._changed(volume_id, edit, image)
+            changer = self._changed_in_pool if in_pool else self._changed
+            changed, written = await changer(volume_id, edit, image)
             return changed, CommitRecord(author=author, written=written)
 
         return await self._commit(volume_id, make, request_id)
@@ -446,6 +450,14 @@ class VolumeWriter:
         if self._fs is not None:
             await self._fs.have_pieces(image, done.patch)
         return await asyncio.to_thread(rewrite, done), written
+
+    async def _changed_in_pool(
+        self, volume_id: str, edit: Callable[[Tree], Node], image: ImageId
+    ) -> tuple[ImageId, tuple[WrittenPath, ...]]:
+        await self._have(image)
+        if self._fs is not None:
+            await self._fs.have_pieces(image, None)
+        return await asyncio.to_thread(save_in_pool, self._images, image, edit, volume_id)
 
     async def _commit(
         self,

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from hostd.build import tar
 from hostd.build.placing import UNPACKED_NAMES_MAX
 from hostd.shared import limits
 from scripts.reference.limits import declared
@@ -87,4 +88,30 @@ def test_the_steps_around_a_large_archive_keep_their_files(daemon, tmp_path):
     )
     daemon.begin_measuring(CAP_BYTES)
     daemon.run("build", ".", cwd=tmp_path)
+    check_peak(daemon)
+
+
+@pytest.mark.long
+def test_a_million_files_are_copied_removed_and_restored(daemon):
+    daemon.begin_measuring(CAP_BYTES)
+    files = limit_trials.links(f"s/{n // 1_000}/{n}" for n in range(50_000))
+    volume = limit_trials.upload(daemon, files)
+    for number in range(20):
+        limit_trials.copy(daemon, volume, ["s"], f"million/{number}")
+    limit_trials.copy(daemon, volume, ["million"], "copy")
+    daemon.send("POST", f"/volumes/{volume}/remove", {"path": "million", "recursive": True})
+    daemon.send("POST", f"/volumes/{volume}/restore", {"version": 22})
+    for top in ("million", "copy"):
+        listing = daemon.send("GET", f"/volumes/{volume}/files?path={top}/19/49", None)
+        assert len(listing["items"]) == 1_000
+    check_peak(daemon)
+
+
+@pytest.mark.long
+def test_an_image_of_a_million_files_is_exported(daemon, tmp_path):
+    daemon.begin_measuring(CAP_BYTES * 2)
+    image = limit_trials.add(daemon, limit_trials.empty_files(1_000_000))
+    daemon.run("image", "export", image, str(archive := tmp_path / "image.tar"))
+    assert archive.stat().st_size > 1_000_000 * tar.BLOCK
+    archive.unlink()
     check_peak(daemon)
