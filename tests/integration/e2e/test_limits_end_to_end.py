@@ -94,15 +94,18 @@ def test_the_steps_around_a_large_archive_keep_their_files(daemon, tmp_path):
 @pytest.mark.long
 def test_a_million_files_are_copied_removed_and_restored(daemon):
     daemon.begin_measuring(CAP_BYTES)
-    files = limit_trials.links(f"s/{n // 1_000}/{n}" for n in range(50_000))
+    files = limit_trials.links(f"million/{n // 1_000}/{n}" for n in range(62_500))
     volume = limit_trials.upload(daemon, files)
-    for number in range(20):
-        limit_trials.copy(daemon, volume, ["s"], f"million/{number}")
+    for number in range(4):
+        limit_trials.copy(daemon, volume, ["million"], f"million/half-{number}")
+        check_peak(daemon)
     limit_trials.copy(daemon, volume, ["million"], "copy")
+    check_peak(daemon)
     daemon.send("POST", f"/volumes/{volume}/remove", {"path": "million", "recursive": True})
-    daemon.send("POST", f"/volumes/{volume}/restore", {"version": 22})
+    check_peak(daemon)
+    daemon.send("POST", f"/volumes/{volume}/restore", {"version": 6})
     for top in ("million", "copy"):
-        listing = daemon.send("GET", f"/volumes/{volume}/files?path={top}/19/49", None)
+        listing = daemon.send("GET", f"/volumes/{volume}/files?path={top}/half-3/half-2/7", None)
         assert len(listing["items"]) == 1_000
     check_peak(daemon)
 
