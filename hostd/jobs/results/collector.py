@@ -113,6 +113,7 @@ class Collector:
     def close(self) -> None:
         """Stop answering for the attempt."""
         del self._host.running[self._id]
+        self._step = None  # It refers to this collector.
         self._host.progress.pop(self._id, None)
 
     async def run_until(self, has_ended: asyncio.Event, *, is_adopted: bool) -> None:
@@ -268,7 +269,7 @@ class Collector:
 
     def _own_places(self, root: RootFS, paths: SavedPaths) -> list[Place]:
         tops = own_directories(paths.directory, paths.output, paths.home)
-        earlier = partial(self._earlier, root.images, "")
+        earlier = self._earlier(root.images, "")
         skipped = {*paths.dropped, *tops}
         return [
             Place(
@@ -297,7 +298,7 @@ class Collector:
         place = partial(Place, label=f"{mount.path.rstrip('/')}/", access=mount.volume_id)
         top = str(Path("/", mount.sub_path))
         if isinstance(volume, AttachedVolume):
-            earlier = partial(self._earlier, volume.images[-1:], "")
+            earlier = self._earlier(volume.images[-1:], "")
             return place(root=volume.overlays[-1].root.upper, top=top, earlier=earlier)
         first = volume.first_version[1:] if volume.first_version else ()
         if first:
@@ -305,14 +306,16 @@ class Collector:
         return place(
             root=volume.directory,
             top="/",
-            earlier=partial(self._earlier, first, top),
+            earlier=self._earlier(first, top),
             is_layer=False,
             live_volume_id=mount.volume_id,
             since_ns=(self._row.started_at_us - CLOCK_ERROR_US) * 1_000,
         )
 
-    def _earlier(self, layers: Sequence[ImageId], top: str, path: str) -> Node | None:
-        return earlier_file(self._host.saving.images, layers, top, path)
+    def _earlier(self, layers: Sequence[ImageId], top: str) -> Callable[[str], Node | None]:
+        # A place must not refer to the collector. In such a cycle, the curves of all ended attempts
+        # would stay in memory until Python's next full collection.
+        return partial(earlier_file, self._host.saving.images, layers, top)
 
 
 class _ThreadStep[T]:

@@ -1,8 +1,11 @@
 """An attempt's results are read to their end, or say that they are not."""
 
+import asyncio
+import gc
 import sys
 import threading
 import time
+import weakref
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -16,6 +19,7 @@ from hostd.pool.processes import Pool
 from hostd.runtime.logs import logread
 from hostd.runtime.logs.logstore import LogStore, log_line
 from hostd.store.files.attempt_results import NO_RESULTS
+from tests.cluster.lab import wait_for
 from tests.support.pool_use import record_kinds
 
 CONTAINER = "ct-00000001"
@@ -33,6 +37,10 @@ def collector(tmp_path, logs, monkeypatch):
     monkeypatch.setattr(module, "batch_outputs", lambda *_: [])
     monkeypatch.setattr(module.stored, "save", lambda _, results: results)
     (tmp_path / "upper/work").mkdir(parents=True)
+    return new_collector(tmp_path, logs)
+
+
+def new_collector(tmp_path, logs):
     return Collector(
         HostResults(Mock(secure=AsyncMock()), logs, None),
         SimpleNamespace(program=SimpleNamespace(mounts=(), score="", command=()), owner=""),
@@ -139,3 +147,19 @@ async def test_no_point_counts_twice_after_the_pool_has_lost_a_step(collector, l
         assert not await collector._read(is_last=False)
     await reported_at_the_end(collector)
     assert reported(collector).curves[0].count == 5_000
+
+
+async def test_the_curves_of_an_ended_attempt_are_freed_without_a_collection(
+    collector, tmp_path, logs
+):
+    ended = new_collector(tmp_path, logs)
+    print_losses(logs, 3)
+    await ended.read_rest(has_succeeded=True)
+    ended.close()
+    reference = weakref.ref(ended._reading)
+    gc.disable()
+    try:
+        del ended
+        await asyncio.to_thread(wait_for, "its reading is freed", lambda: reference() is None)
+    finally:
+        gc.enable()
