@@ -118,7 +118,7 @@ class Lookup:
         """Running apps, then those that stopped lately; newest first."""
         running, stopped = self._engine.apps.running, self._engine.apps.stopped
         ordered = [*reversed(running.values()), *reversed(stopped.values())]
-        return [app_info(app) for app in islice(ordered, LIST_MAX)]
+        return [app_info(app) for app in ordered]
 
     def app(self, ref: str) -> AppInfo:
         """An app by id or unique prefix; NotFoundError, ConflictError."""
