@@ -72,7 +72,7 @@ COMMANDS = (
     *("disk", "cas stats", "user list", "user waiting", "share list", "token list", "notify show"),
 )
 SLURM_COMMANDS = (
-    *("squeue", "sinfo", "sshare", "sacct -a", "sacct -a -S {day} -E {next_day}"),
+    *("squeue", "sinfo", "sshare", "sacct -u ada", "sacct -a -S {day} -E {next_day}"),
     *("sacct -u bob -S {day} -E {next_day}", "sacct -a --name train-3 -S 2000-01-01"),
     *("sacct -j 5", "scontrol show job 5", "seff 5"),
 )

@@ -1,6 +1,6 @@
 """Which blobs and images the state names, anywhere: what a garbage collection must keep.
 
-Every text of every table is searched for digests and image ids. A domain that is added later is so
+Nearly every text of every table is searched for digests and image ids. A domain that is added later is so
 kept from losing content without having to say what it refers to; a name that stands there by chance
 costs some disk space. Two tables are only caches and are told apart: build steps (``layers``), and
 uploads, which count for some days.
@@ -47,6 +47,12 @@ _PREFIXES: Final = ("blake3:", "sha256:", "im-")
 _NAME = re.compile(r"(?:blake3|sha256):[0-9a-f]{64}|im-[0-9a-z]{26}")
 _ID_COLUMNS: Final = ("id", "image_id", "layers", "files", "saved")
 """In columns of these names, hostd itself refers to images. A new such column must be listed."""
+_WITHOUT_CONTENT: Final = (
+    *("container_id", "job_id", "call_id", "app_id", "function_id", "host_id"),
+    *("outcome", "stop", "counts", "gpus", "dependency"),
+)
+"""Columns of these names hold only ids of work and hostd's own words. An old lab has millions of
+such values, so they are not searched."""
 _RECORD_COLUMNS: Final = (
     "attempt_orders.needs",
     "deleted_volumes.versions",
@@ -182,6 +188,8 @@ class Mentions:
             "SELECT name FROM pragma_table_info(?) WHERE type NOT IN ('INTEGER', 'REAL')", (table,)
         )
         for (column,) in columns:
+            if column in _WITHOUT_CONTENT:
+                continue
             # Names of tables and columns are the schema's own.
             value = f'CAST("{column}" AS BLOB)'
             # LIKE would stop at the first NUL byte, and a pickle has some in its header.

@@ -68,7 +68,6 @@ class PurgePreviews:
 
     async def of_owner(self, owner: str, wanted: Selection, after: int) -> PurgePreview:
         """Return the preview for a person's first matching jobs whose numbers follow ``after``."""
-        await self.lab.refresh()  # It brings the indexes that this host lacks.
         age_us = wanted.older_than_s * 1_000_000
         before_us = self.clock.wall_us() - age_us if age_us else 2**62
         measured: list[_Measured] = []
@@ -83,7 +82,6 @@ class PurgePreviews:
 
     async def of_jobs(self, jobs: Sequence[Found], wanted: Selection) -> PurgePreview:
         """Return the preview for those of some jobs and tasks that match."""
-        await self.lab.refresh()
         matching = [each for each in jobs if self._matches(each, wanted)]
         return await self._preview(await self._measure(matching, wanted), wanted)
 
@@ -119,6 +117,7 @@ class PurgePreviews:
         by_job = defaultdict[str, list[JobContent]](list)
         for each in await self.store.owned_content.of_jobs({each.row.id for each in jobs}):
             by_job[each.job_id].append(each)
+        await self._have_indexes(each.name for parts in by_job.values() for each in parts)
 
         @cache
         def size_of(content: frozenset[tuple[str, int]]) -> int:
@@ -147,6 +146,7 @@ class PurgePreviews:
         deleted = {part for each in chosen for part in each.parts}
         going, content = _sizes(deleted), await records.of_jobs(job_ids)
         elsewhere = await records.in_other_jobs(owner, going, job_ids)
+        await self._have_indexes(name for names in claims for name in names)
 
         def measure() -> int:
             staying = {name: 0 for names in claims for name in names if name not in going}
@@ -156,6 +156,14 @@ class PurgePreviews:
             return sum(size for blob, size in paced(blobs.items()) if blob not in kept)
 
         return await asyncio.to_thread(measure)
+
+    async def _have_indexes(self, names: Iterable[str]) -> None:
+        """Bring the indexes of these images, if this host lacks any."""
+        images = {ImageId(name) for name in names if is_image(name)}
+        unreadable = await asyncio.to_thread(Inventory(self.images).update, images)
+        # A refresh searches the whole state, and would not find what the last one has missed.
+        if unreadable - self.lab.unreadable:
+            await self.lab.refresh()
 
     def _blobs(self, content: Mapping[str, int]) -> dict[str, int]:
         """Return the distinct blobs of some images and single blobs, with their sizes. Blocks."""
