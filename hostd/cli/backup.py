@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import time
@@ -18,6 +17,7 @@ from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import duration, moment, plain, size
 from hostd.errors import ConflictError, ConnectionError, ExecutionError, InvalidError, TimeoutError
 from hostd.runner.text_decoding import HINT
+from hostd.sdk.client import UPLOAD_CHUNK_BYTES
 from hostd.shared.units import DAY
 
 BACKUP = "/api/v1/cluster/backup"
@@ -285,10 +285,9 @@ def restore_backup(settings: Settings, file: Path) -> None:
 
 
 def _send(settings: Settings, action: str, file: Path) -> Item:
-    chunks = settings.client().chunks(
-        "POST", f"{BACKUP}/{action}", file.read_bytes(), timeout=TIMEOUT_S
-    )
-    record: Item = json.loads(b"".join(chunks))
+    with file.open("rb", buffering=0) as source:
+        pieces = iter(lambda: source.read(UPLOAD_CHUNK_BYTES), b"")
+        record: Item = settings.client().upload(f"{BACKUP}/{action}", pieces)
     return record
 
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import sqlite3
 import threading
+import tracemalloc
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -72,6 +75,23 @@ def test_backup_is_made_checked_and_put_in_place(
     layers = host.parts.store.images
     assert host.do(layers.layer("monday")) == IMAGE
     assert host.do(layers.layer("tuesday")) is None
+
+
+def test_a_large_file_is_sent_without_being_held_in_memory(
+    host: StateHost, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, size = tmp_path / "large", 64 << 20
+    assert hostctl(capsys, "backup", "create", str(file))[0] == 0
+    with closing(sqlite3.connect(file)) as db:
+        db.execute(f"CREATE TABLE filler AS SELECT zeroblob({size})")
+    tracemalloc.start()
+    try:
+        status, text = hostctl(capsys, "backup", "verify", str(file), "-o", "json")
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert (status, json.loads(text)["size_bytes"]) == (0, file.stat().st_size)
+    assert peak < size / 2
 
 
 def test_file_that_is_no_backup_is_refused(
