@@ -39,7 +39,7 @@ from hostd.model.slurm import (
 )
 from hostd.peer import Cluster
 from hostd.store import Store
-from hostd.store.work.job_actions import JobAction, cancelled_by
+from hostd.store.work.job_actions import ALL_POSITIONS, Cancellations, JobAction
 from hostd.store.work.job_pages import JobPeriod
 from hostd.store.work.job_records import JobAttemptRow, JobRow, TaskRow
 
@@ -47,7 +47,6 @@ FIRST_PRIORITY = 1_000_000
 FORECASTS_MAX = 1_000
 LOOK_S = 0.02
 PAGE_TASKS = 2_000
-ALL_POSITIONS = range(2**62)
 _FAILURES: Mapping[str | None, tuple[str, str]] = {
     "timed_out": ("TIMEOUT", "TimeLimit"),
     "out_of_memory": ("OUT_OF_MEMORY", "OutOfMemory"),
@@ -113,7 +112,7 @@ class SlurmViews:
         targets = {key for row in rows for key in re.findall(r"fc-\w{26}", row.dependency)}
         numbers = {row.id: row.number for row in await records.by_ids(targets)}
         cancelled = [row.id for row in rows if "cancelled" in row.status.counts]
-        actions = await self.store.job_actions.of(cancelled)
+        actions = await self.store.job_actions.of(cancelled, page.positions)
         listing = _Listing(infos, tasks, attempts, actions, known_nodes(self.cluster), numbers)
         made = await asyncio.to_thread(
             lambda: [
@@ -212,9 +211,7 @@ class _Listing:
         self._nodes, self._numbers = nodes, numbers
         self._tasks: dict[str, list[TaskRow]] = defaultdict(list)
         self._ranks: dict[tuple[str, int], list[JobAttemptRow]] = defaultdict(list)
-        self._actions: dict[str, list[JobAction]] = defaultdict(list)
-        for action in actions:
-            self._actions[action.job_id].append(action)
+        self._cancellations = Cancellations(actions)
         for task in tasks:
             self._tasks[task.job_id].append(task)
         for attempt in sorted(attempts, key=lambda each: each.rank):
@@ -310,7 +307,7 @@ class _Listing:
         if task.state != "failed":
             state, reason = "COMPLETED" if task.state == "succeeded" else "CANCELLED", "None"
         ended_us = max((each.ended_at_us for each in ranks), default=job.status.ended_at_us)
-        by = cancelled_by(self._actions[job.id], index) if state == "CANCELLED" else ""
+        by = self._cancellations.user_of(job.id, index) if state == "CANCELLED" else ""
         return replace(
             own,
             state=state,

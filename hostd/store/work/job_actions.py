@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Iterable
+from operator import itemgetter
 from typing import Literal
 
 import msgspec
@@ -20,6 +21,7 @@ from hostd.store.work import jobs
 from hostd.store.work.job_replays import NEVER_US
 
 ALL_TASKS = -1
+ALL_POSITIONS = range(2**62)
 TABLES = """
 CREATE TABLE job_actions (                  -- in the order of rowid
     job_id    TEXT NOT NULL,
@@ -130,17 +132,24 @@ def _revise(db: sqlite3.Connection, new: Revision) -> None:
 DOMAIN = Domain(tables=TABLES, commands={ChangeJobsWithActions: _change})
 
 
-def cancelled_by(actions: Iterable[JobAction], position: int) -> str | None:
-    """Return who first cancelled a task after its last rerun; None if there is no such record."""
-    user = None
-    for action in actions:
-        if action.position not in (ALL_TASKS, position):
-            continue
-        if action.code == "rerun":
-            user = None
-        elif action.code == "cancelled" and user is None:
-            user = action.user
-    return user
+class Cancellations:
+    """Says who has cancelled a task, at a cost that does not grow with its siblings' actions."""
+
+    def __init__(self, actions: Iterable[JobAction]) -> None:
+        self._actions: dict[tuple[str, int], list[tuple[int, JobAction]]] = {}
+        for order, action in enumerate(actions):
+            self._actions.setdefault((action.job_id, action.position), []).append((order, action))
+
+    def user_of(self, job_id: str, position: int) -> str | None:
+        """Return who first cancelled a task after its last rerun, or None without such a record."""
+        of_all, own = (self._actions.get((job_id, each), []) for each in (ALL_TASKS, position))
+        user = None
+        for _, action in sorted(of_all + own, key=itemgetter(0)):
+            if action.code == "rerun":
+                user = None
+            elif action.code == "cancelled" and user is None:
+                user = action.user
+        return user
 
 
 class JobActions:
@@ -149,14 +158,24 @@ class JobActions:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def of(self, job_ids: Collection[str]) -> list[JobAction]:
-        """Return the actions on these jobs, oldest first."""
-        rows = await self._reader.rows(
-            "SELECT * FROM job_actions WHERE job_id IN (SELECT value FROM json_each(?))"
-            " ORDER BY rowid",
-            (msgspec.json.encode(list(job_ids)).decode(),),
+    async def of(
+        self, job_ids: Collection[str], positions: range = ALL_POSITIONS
+    ) -> list[JobAction]:
+        """Return the actions on these whole jobs and on a range of their tasks, oldest first."""
+        select = (
+            "SELECT rowid, * FROM job_actions WHERE job_id IN (SELECT value FROM json_each(?1))"
         )
-        return [JobAction(*row) for row in rows]
+        rows = await self._reader.rows(
+            f"{select} AND position = ?2 UNION ALL {select} AND position >= ?3 AND position < ?4"
+            " ORDER BY 1",
+            (
+                msgspec.json.encode(list(job_ids)).decode(),
+                ALL_TASKS,
+                positions.start,
+                positions.stop,
+            ),
+        )
+        return [JobAction(*row[1:]) for row in rows]
 
     async def purged(self, job_id: str, position: int | None) -> dict[int, str]:
         """Return who has purged the files of each task that has had no attempt since."""

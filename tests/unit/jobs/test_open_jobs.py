@@ -5,7 +5,7 @@ import pytest
 from hostd.jobs import decisions, waiting
 from hostd.jobs.job import LOSSES_MAX
 from hostd.store.change import Reject
-from hostd.store.work.job_actions import cancelled_by
+from hostd.store.work.job_actions import Cancellations
 from hostd.store.work.jobs import ChangeJobs, ExpireJobs, ReportJobAttempts
 from tests.fakes.job_lab import JobLab, at_once
 from tests.fakes.unlike_hosts import host
@@ -281,8 +281,9 @@ def test_ended_jobs_expire_unless_somebody_waits_for_them(lab):
 
 def test_who_cancelled_a_task_is_recorded_until_it_is_rerun_or_its_job_expires(lab):
     def users():
-        actions = at_once(lab.actions.of([lab.ids["a"]]))
-        return [cancelled_by(actions, index) for index in range(3)]
+        job_id = lab.ids["a"]
+        pages = [at_once(lab.actions.of([job_id], range(at, at + 1))) for at in range(3)]
+        return [Cancellations(page).user_of(job_id, at) for at, page in enumerate(pages)]
 
     lab.submit("full", cpu=4)
     lab.submit("a", array="0-2")

@@ -20,6 +20,7 @@ from hostd.store.housekeeping import Housekeeper
 from hostd.store.lab import shares
 from hostd.store.pipelines.schedule_runs import ScheduleRuns
 from hostd.store.work import call_purges, call_retries, job_expiry, jobs, purged_tasks
+from hostd.store.work.job_actions import Cancellations, JobActions
 from hostd.store.work.job_logs import JobLogs
 from hostd.store.work.job_records import JobRecords
 from tests.support.counted_state import CountedState
@@ -305,6 +306,19 @@ async def test_a_map_stays_failed_until_all_its_inputs_are_back():
     assert (steps, row.ended_at_us, row.answered, row.failed, row.problem) == (3, 0, 0, 0, None)
     waiting = await reader.unanswered("fc-1", first=0, limit=LARGE)
     assert [each.data for _, each in waiting] == [b"%d" % n for n in range(1, LARGE + 1)]
+
+
+def test_a_page_of_tasks_reads_only_the_actions_on_them():
+    def steps(size):
+        state = CountedState()
+        action = {"job_id": "'fc-1'", "code": "'cancelled'", "user": "'user' || n"}
+        state.fill("job_actions", size, position="n", **action)
+        page = JobActions(state).of(["fc-1"], range(100, 200))
+        cancellations = Cancellations(state.counted(asyncio.run, page))
+        assert cancellations.user_of("fc-1", 199) == "user199"
+        return state.most_steps
+
+    assert steps(10_000) < 1.1 * steps(1_000)
 
 
 def cached_grants(make, size):
