@@ -35,6 +35,7 @@ LIMIT_MAX = 10**9
         ("limit", "at most so many"),
         ("attempt", "the files as this attempt has left them; none: the newest files"),
         ("lease", "1: keep these files for an hour, so that a download can name them"),
+        ("state_only", "1: list no files, and only say whether the last ones are saved"),
     ),
     containers=own_job,
     rule=job_reader,
@@ -50,21 +51,27 @@ async def list_job_files(
     state = job.status.state if task is None or task.status.state == "held" else task.status.state
     # This is read before the files, so that an older copy is never called complete.
     unsaved = await unsaved_of_job(store, job.id, index)
+    # A listing reads the layer of each task, which takes minutes for a large array.
+    is_state_only = bool(number_of(request, "state_only", 0, 1))
     if attempt := number_of(request, "attempt", 0, LIMIT_MAX):
         saved = await job_files.layers_of_attempt(job, index, attempt)
         rows = await store.saves.all(job.id)
         unsaved = [each for each in rows if each.is_of(job.id, index) and each.attempt == attempt]
+    elif is_state_only:
+        saved = await job_files.shared_layers(job)
     else:
         saved = await job_files.saved_layers(job, index, path)
     lag = unsaved_text(unsaved) or await job_files.lag(job)
     is_lacking = lacks_last_files(unsaved) if unsaved else bool(lag and job.status.ended_at_us)
     lease = lease_of(job, saved)
-    is_leased = "lease" in request.query and await leases.renew(lease)
-    found = await job_files.in_pieces().entries(
-        job, index, path, saved=saved, with_home=acts_for(request, job.owner)
-    )
+    is_leased = "lease" in request.query and not is_state_only and await leases.renew(lease)
+    found = []
+    if not is_state_only:
+        found = await job_files.in_pieces().entries(
+            job, index, path, saved=saved, with_home=acts_for(request, job.owner)
+        )
     purged = await purge_notice(store, job, index)
-    if not found and path.strip("./"):
+    if not (found or is_state_only) and path.strip("./"):
         error = no_such_file(job, path)
         error.hint = lag or purged or error.hint
         raise error

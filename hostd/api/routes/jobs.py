@@ -365,11 +365,11 @@ async def noting_job_changes(
     store: Store, job_views: JobViews, request: web.Request, found: Found
 ) -> AsyncIterator[None]:
     """Record in a request's event which options of a job or task the block changes."""
-    old = await job_views.details_of(found, forecasts=False)
+    old = await job_views.details_of(found, forecasts=False, with_tasks=False)
     yield
     if (row := await store.jobs.get(found.row.id)) is None:
         return
-    new = await job_views.details_of(found._replace(row=row), forecasts=False)
+    new = await job_views.details_of(found._replace(row=row), forecasts=False, with_tasks=False)
     for name in _NOTED_OPTIONS:
         note_change(request, name, getattr(old, name), getattr(new, name))
     for name in ("command", "resume_args"):

@@ -103,12 +103,15 @@ class JobFiles:
 
     async def saved_layers(self, job: JobRow, index: int | None, path: str = "") -> SavedLayers:
         """Return the newest layers of the tasks that can have files at a path."""
-        saved = await self._layers_of_tasks(job, index, path)
+        return await self._layers_of_tasks(job, index, path) | await self.shared_layers(job)
+
+    async def shared_layers(self, job: JobRow) -> SavedLayers:
+        """Have a job's shared directory saved, if it has one, and return only its layers."""
         if (shared := await self.store.live_volumes.of_job(job.id)) is not None:
             await self.live.refresh(shared.id)  # ``lag`` tells readers of a failure.
             if versions := await self.store.volumes.versions(shared.id):
-                saved[SHARED] = {0: versions[-1].image_id, 1: versions[0].image_id}
-        return saved
+                return {SHARED: {0: versions[-1].image_id, 1: versions[0].image_id}}
+        return {}
 
     async def lag(self, job: JobRow) -> str:
         """Return why a job's shared directory cannot be saved, if its host cannot say so itself."""

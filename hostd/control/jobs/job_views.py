@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -436,15 +437,24 @@ class JobViews:
 
         return [replace(info, start=forecast(info)) for info in infos]
 
-    async def details_of(self, found: Found, *, forecasts: bool = True) -> JobDetails:
-        """A job or task as the store has it now."""
+    async def details_of(
+        self, found: Found, *, forecasts: bool = True, with_tasks: bool = True
+    ) -> JobDetails:
+        """Return a job or task as the store has it now.
+
+        Args:
+            with_tasks: read all tasks of an array, for their states and their causes of failure.
+        """
         records, position = self.store.jobs, found.position
         row = await as_run(self.store, await records.get(found.row.id) or found.row, position)
         most = ATTEMPTS_SHOWN + 2 * row.terms.nodes
         attempts = await records.attempts(row.id, position, limit=most) if row.status.counts else []
         task = await records.task(row.id, position) if position is not None else None
-        is_whole_array = bool(row.terms.array) and position is None
-        tasks = await records.tasks([row.id]) if is_whole_array else []
+        task_states: list[tuple[JobState, str]] = []
+        causes: list[FailureCause] = []
+        if with_tasks and row.terms.array and position is None:
+            tasks = await records.tasks([row.id])
+            task_states, causes = await asyncio.to_thread(_summary_of_tasks, row, tasks)
         present = _Present(
             self.config, self.clock, self.allocator, self.monitor, self.job_controller
         )
@@ -458,6 +468,8 @@ class JobViews:
                 info = replace(info, ended_at_us=last.ended_at_us, run_s=run_s)
         if forecasts:
             (info,) = await self._with_forecasts([info])
+        if info.state == "failed" and not causes:
+            causes = [cause_of(info.reason, row)]
         return JobDetails(
             **asdict(info),
             image_id=row.terms.image_id,
@@ -479,8 +491,8 @@ class JobViews:
             values=values_of(row.program, position),
             allow_submit=row.program.allow_submit,
             attempts=shown,
-            task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
-            causes=_causes(row, info, tasks),
+            task_states=task_states,
+            causes=causes,
         )
 
     async def _stored_queue(self, wanted: JobFilter, limit: int) -> tuple[list[JobRow], int]:
@@ -526,18 +538,16 @@ class JobViews:
         return JobList(items=await self._with_forecasts(infos), total=max(total, len(infos)))
 
 
-def _causes(row: JobRow, info: JobInfo, tasks: Sequence[TaskRow]) -> list[FailureCause]:
-    """Return why a job has failed; with the ``tasks`` of an array, why some of them have."""
-    if tasks:
-        return causes_of(row, {each.position: each.status for each in tasks})
-    return [cause_of(info.reason, row)] if info.state == "failed" else []
-
-
-def _task_states(job: Job) -> list[tuple[JobState, str]]:
+def _summary_of_tasks(
+    row: JobRow, tasks: Sequence[TaskRow]
+) -> tuple[list[tuple[JobState, str]], list[FailureCause]]:
+    """Return the indexes of an array's tasks in each state, and why some of them have failed."""
+    job = Job(row, tasks)
     by_state: dict[JobState, list[int]] = {}
     for index in job.array.indexes:
         by_state.setdefault(task_state(job, index), []).append(index)
-    return [(state, index_text(indexes)) for state, indexes in by_state.items()]
+    states = [(state, index_text(indexes)) for state, indexes in by_state.items()]
+    return states, causes_of(row, job.tasks)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -91,7 +91,7 @@ def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
 def wait_while_stopping(client: Client, ref: str, warn: Warn) -> Steps[None]:
     """Wait for a job that was told to end and still saves its files, for at most ``WAIT_S``."""
     until_s, is_first = time.monotonic() + WAIT_S, True
-    while (files := API(client).call(routes.list_job_files(ref, limit=1)))["is_stopping"]:
+    while (files := API(client).call(routes.list_job_files(ref, state_only=1)))["is_stopping"]:
         if files["lacks_last_files"] and files["state"] == "failed":
             # The job's own wait for its files is over, so they are unlikely to come soon.
             hint = "try again when they are saved; hostctl disk shows what fills a host"

@@ -1,8 +1,10 @@
 """An ended job is mended in a workspace, and runs on with those changes."""
 
 import json
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -111,6 +113,20 @@ def test_a_look_changes_nothing_and_a_job_that_has_not_ended_is_refused(project)
     with pytest.raises(ConflictError, match="has not ended"):
         project.daemon.client().request("POST", f"/api/v1/jobs/{held.object_id}/open")
     held.cancel()
+
+
+def test_a_rerun_of_an_array_reads_the_files_of_none_of_its_tasks(project):
+    job = project.failed("echo 1 >step; exit 1\n", "--array", "0-1")
+    with closing(sqlite3.connect(project.daemon.data_dir / "state.db", timeout=60)) as db, db:
+        absent = "im-" + "a" * 26
+        db.execute("UPDATE job_tasks SET files = ? WHERE job_id = ?", (absent, job.object_id))
+    try:
+        assert project.daemon.hostctl("job", "get", "--list", job.object_id).returncode != 0
+
+        project.run("job", "rerun", "--begin", "now+24h", job.object_id)
+    finally:
+        job.cancel()
+        project.run("-y", "job", "purge", job.object_id)
 
 
 @pytest.mark.parametrize("words", [("open",), ("rerun",), ("rerun", "--command", "cat last")])
