@@ -20,6 +20,8 @@ ROOT = Path(__file__).resolve().parent.parent
 RESULTS = ".test-data/benchmarks"
 LEFT_OUT = (
     "__main__",
+    "old_lab.__main__",
+    "old_lab.make",
     "client_starts",
     "peer_calls",
     "dagster_runs",
@@ -81,7 +83,9 @@ def all_runs(root: Path) -> list[str]:
     """Return the name and the options of each run."""
     folder = root / "benchmarks"
     names = {path.parent.name for path in folder.glob("*/__main__.py")}
-    names |= {path.stem for path in folder.glob("*.py") if '"__main__"' in path.read_text()}
+    for path in (*folder.glob("*.py"), *(folder / "old_lab").glob("*.py")):
+        if '"__main__"' in path.read_text():
+            names.add(".".join(path.relative_to(folder).with_suffix("").parts))
     names -= set(LEFT_OUT)
     return [f"{name} {each}".strip() for name in sorted(names) for each in OPTIONS.get(name, [""])]
 

@@ -63,6 +63,11 @@ def test_an_unknown_name_is_refused(root, capsys):
     assert "cpoy is not among the benchmarks" in capsys.readouterr().err
 
 
+def test_the_benchmarks_of_an_old_lab_are_found_without_the_program_that_makes_it():
+    names = [run.split()[0] for run in bench.all_runs(bench.ROOT) if run.startswith("old_lab")]
+    assert names == ["old_lab", "old_lab.copies", "old_lab.writes"]
+
+
 def test_the_page_names_the_options_that_make_bench_uses():
     runs = bench.all_runs(bench.ROOT)
     names = "|".join(run.split()[0] for run in runs)
