@@ -176,7 +176,9 @@ class Saver:
         return not blobs & self._lost
 
     async def _save_small_of_others(self, image: ImageId, blobs: set[Digest]) -> None:
-        if not (new := blobs - self._saved.keys() - self._unread.keys() - self._lost):
+        # Subtracting the keys of a dict would go through all of them, for each image.
+        new = {name for name in blobs if name not in self._saved and name not in self._unread}
+        if not (new := new - self._lost):
             return
 
         def absent() -> list[Blob]:
