@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import errno
 import itertools
+import mmap
 import os
 import threading
 import time
@@ -52,6 +53,8 @@ from hostd.linux import libc
 
 __all__ = ["CAS", "BlobWriter", "CASStatistics", "Space", "hash_fd"]
 
+MAPPED_BYTES_MAX: Final = 64 << 20
+"""A file is hashed in parts of this size, since all mapped pages count as the daemon's memory."""
 MMAP_MIN: Final = 8 << 20
 """From this size on hashing uses all cores; below, threads cost more than they bring (measured)."""
 PIECE_BYTES: Final = 1 << 20
@@ -122,7 +125,12 @@ def hash_fd(fd: int, status: os.stat_result, *, may_shrink: bool = False) -> str
     is_big = status.st_size >= MMAP_MIN
     hasher = blake3(max_threads=blake3.AUTO if is_big else 1)
     if is_big and not may_shrink and status.st_blocks * 512 >= status.st_size:
-        return hasher.update_mmap(f"/proc/self/fd/{fd}").hexdigest()
+        size = os.fstat(fd).st_size
+        for start in range(0, size, MAPPED_BYTES_MAX):
+            length = min(MAPPED_BYTES_MAX, size - start)
+            with mmap.mmap(fd, length, prot=mmap.PROT_READ, offset=start, trackfd=False) as part:
+                hasher.update(part)
+        return hasher.hexdigest()
     # A file with holes is read: mapping them would fill a tmpfs with zeros (seen on 6.18).
     length, offset = MMAP_MIN if is_big else PIECE_BYTES, 0
     while piece := hole_at(fd, status, offset, length) or os.pread(fd, length, offset):

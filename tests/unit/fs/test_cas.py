@@ -16,7 +16,7 @@ from hostd.errors import (
     PayloadTooLargeError,
     StorageFullError,
 )
-from hostd.fs.cas import CAS, MMAP_MIN
+from hostd.fs.cas import CAS, MMAP_MIN, hash_fd
 from hostd.ids import Digest, digest
 
 ABSENT = digest("ab" * 32)
@@ -262,3 +262,10 @@ def test_open_gives_a_descriptor_at_the_start_of_the_blob(cas: CAS):
         assert os.read(fd, 10) == b"hello"
     finally:
         os.close(fd)
+
+
+def test_a_file_that_is_mapped_in_parts_has_the_hash_of_its_bytes(tmp_path, monkeypatch):
+    monkeypatch.setattr("hostd.fs.cas.MAPPED_BYTES_MAX", 3 << 20)
+    (path := tmp_path / "file").write_bytes(data := os.urandom(MMAP_MIN + 1))
+    with path.open("rb") as file:
+        assert hash_fd(file.fileno(), path.stat()) == blake3(data).hexdigest()
