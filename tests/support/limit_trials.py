@@ -221,10 +221,13 @@ def submit(daemon, directory, *options):
     daemon.run("submit", "--image", BOX, "--begin", "2100-01-01", *options, "true", cwd=directory)
 
 
-@trial("SOURCE_FILES_MAX", times=1.5, long=("below", "beyond"))
+@trial("SOURCE_FILES_MAX", times=1.1, long=("below", "beyond"))
 def many_source_files(daemon, amount, directory):
-    for number in range(amount - 1):
-        os.mknod(directory / f"{number}.py")
+    for number in range(amount):  # A link costs the disk much less than an inode.
+        if number % 10_000 == 0:
+            os.mknod(first := directory / f"{number}.py")
+        else:
+            os.link(first, directory / f"{number}.py")
     submit(daemon, directory)
 
 
@@ -259,15 +262,19 @@ def one_file_under_many_names(daemon, amount, _):
     upload(daemon, [{"path": f"{n // 1_000}/{n}", **file} for n in range(amount // len(data))])
 
 
-@trial("VOLUME_NAMES_MAX", long=("below",))
+@trial("VOLUME_NAMES_MAX", long=("below",), cap_bytes=4 << 30)
 def many_copies(daemon, amount, _):
-    """Within the limit each copy is a request, and beyond it one request asks for all of them."""
-    each = 40_000
-    volume = upload(daemon, links(f"s/{n // 1_000}/{n}" for n in range(each - 41)))
+    """Within the limit each copy doubles the volume, and beyond it one request asks for all.
+
+    Making 4,000,000 names takes about two minutes of processor time, however it is done.
+    """
+    doublings = 7
+    each = limits.VOLUME_NAMES_MAX >> doublings
+    volume = upload(daemon, links(f"s/{n % 32}/{n}" for n in range(each - 33)))
     if amount > limits.VOLUME_NAMES_MAX:
         copy(daemon, volume, ["s"] * (amount // each), "copies/")
-    for number in range(1, amount // each):
-        copy(daemon, volume, ["s"], str(number))
+    for number in range(doublings):
+        copy(daemon, volume, ["s"], f"s/half-{number}")
 
 
 # --- jobs and functions ---------------------------------------------------------------------------

@@ -309,10 +309,10 @@ class JobFiles(LocalCopy):
         self.times_ns[entry.remote] = status.st_mtime_ns
         if entry.kind == "file":
             self.sizes[entry.remote] = status.st_size
-        if len(self._entries) >= SOURCE_FILES_MAX:
+        if len(self._entries) - 1 > SOURCE_FILES_MAX:  # The first is the directory itself.
             tops = Counter(remote.split("/")[3] for remote in list(self._entries)[1:])
             raise InvalidError(
-                f"this directory has {SOURCE_FILES_MAX:,} files or more, most in"
+                f"this directory has more than {SOURCE_FILES_MAX:,} files, most in"
                 f" {plain(tops.most_common(1)[0][0])}",
                 hint=f"{_LEAVE_OUT}; data belong in a --volume or --host-dir",
             )
