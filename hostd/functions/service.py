@@ -74,7 +74,7 @@ DRAIN_TIMEOUT_S = 20.0
 """For containers to end when the daemon stops: the stop grace (10 s) and the clean-up after it."""
 PAYLOAD_BYTES_HELD_MAX = 2 * 2**30
 """A user's unanswered inputs may take so much. Flow control (``credit.py``) stays far below it."""
-APPS_MAX = 1_000
+APPS_MAX = 10_000
 """Running at a time: each holds its functions' pools."""
 
 CallKind = Literal["unary", "map", "gen"]
@@ -164,7 +164,7 @@ class Scheduler:
         self._refuse_when_draining()
         apps = self._engine.apps
         if len(apps.running) >= APPS_MAX:
-            raise ResourceExhaustedError(f"{APPS_MAX} apps are running, the most there may be")
+            raise ResourceExhaustedError(f"{APPS_MAX:,} apps are running, the most there may be")
         if not is_resumed:
             self.check_possible(functions)
         pools = {each.id: Pool(each, name, self._clock, owner) for each in functions}

@@ -1,9 +1,9 @@
 """Which blobs and images the state names, anywhere: what a garbage collection must keep.
 
-Nearly every text of every table is searched for digests and image ids. A domain that is added later is so
-kept from losing content without having to say what it refers to; a name that stands there by chance
-costs some disk space. Two tables are only caches and are told apart: build steps (``layers``), and
-uploads, which count for some days.
+Every text of every table is searched for digests and image ids, apart from a few columns. A domain
+that is added later is so kept from losing content without having to say what it refers to; a name
+that stands there by chance costs some disk space. Two tables are only caches and are told apart:
+build steps (``layers``), and uploads, which count for some days.
 
 An image id in a user's own text, as in the job name ``sim-<hash>``, is only a guess. It keeps the
 image if there is one, but nothing may wait for that image.

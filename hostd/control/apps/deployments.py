@@ -13,6 +13,7 @@ import dataclasses
 import hashlib
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import Literal
 from weakref import WeakValueDictionary
 
@@ -70,6 +71,7 @@ from hostd.store.apps import (
 log = get_logger(__name__)
 RETRY_S = scaled(10.0)
 """For apps that could not be brought back: an image that is fetched later, a full disk."""
+RESTORED_AT_ONCE = 16
 TEND_S = scaled(1.0)
 PINNED_IDLE_US = 600 * 1_000_000
 """How long an earlier version stays that nobody asks for any more (see ``pinned``)."""
@@ -392,12 +394,18 @@ class Deployments:
     async def restore(self) -> None:
         """Run the newest version of every live app; one that cannot run is tried again later."""
         await self.renew_secrets()
-        for row in await self.store.apps.live():
-            try:
-                await self._restore(row)
-            except Error as error:
-                log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
+        absent = [row for row in await self.store.apps.live() if not self._runs(row)]
+        for rows in batched(absent, RESTORED_AT_ONCE, strict=False):
+            async with self.deploying, asyncio.TaskGroup() as tasks:
+                for row in rows:
+                    tasks.create_task(self._try_to_bring_back(row))
         await self._load_earlier_versions()
+
+    async def _try_to_bring_back(self, row: AppRow) -> None:
+        try:
+            await self._bring_back(row)
+        except Error as error:
+            log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
 
     async def _restore(self, row: AppRow) -> None:
         if not self._runs(row):
