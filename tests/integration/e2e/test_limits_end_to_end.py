@@ -32,6 +32,9 @@ def daemon(tmp_path_factory):
 def trials(side):
     for name, trial in TRIALS.items():
         marks = [pytest.mark.long] if side in trial.long else []
+        if (side, name) == ("below", "many_attributes"):
+            reason = "writing the index takes four times the attributes, more than the pool's 2 GiB"
+            marks.append(pytest.mark.xfail(reason=reason, raises=Refusal, strict=True))
         yield pytest.param(trial, id=name, marks=marks)
 
 
@@ -93,6 +96,7 @@ def test_the_steps_around_a_large_archive_keep_their_files(daemon, tmp_path):
 
 @pytest.mark.long
 def test_a_million_files_are_copied_removed_and_restored(daemon):
+    """The size is the subject, so this takes about a minute of processor time."""
     daemon.begin_measuring(CAP_BYTES)
     files = limit_trials.links(f"million/{n // 1_000}/{n}" for n in range(62_500))
     volume = limit_trials.upload(daemon, files)
