@@ -454,6 +454,7 @@ def attributes(amount):
 
 @trial("IMAGE_NAMES_MAX", times=2, long=("below", "beyond"), cap_bytes=4 << 30)
 def many_names(daemon, amount, _):
+    """Writing and reading 2,000,000 headers takes about two minutes of processor time."""
     import_files(daemon, empty_files(amount))
 
 
@@ -474,6 +475,7 @@ def add(daemon, members):
 
 @trial("IMAGE_NAMES_MAX", times=1.1, long=("below", "beyond"), cap_bytes=4 << 30)
 def many_added_files(daemon, amount, _):
+    """This is as slow as ``many_names``, and shows that placing the files fits the pool too."""
     add(daemon, empty_files(amount - 2_000))  # The base image has names too.
 
 
