@@ -146,7 +146,7 @@ class Exchange:
         await self._fs.have_index(row.id)
         tree, reader = await self._layers.linked_tree(row.id), BlockingReader(self._fs.reader)
         async with contextlib.aclosing(
-            produce(lambda: _packed(tree, reader), self._threads)
+            produce(lambda: pack(tree.tree, reader, tree.links), self._threads)
         ) as pieces:
             async for piece in pieces:
                 yield piece
@@ -273,7 +273,7 @@ class Exchange:
 
 
 def _packed(part: LinkedTree, reader: BlockingReader) -> Iterator[bytes]:
-    return pack(part.tree, reader, part.links)
+    return pack(part.tree, reader, part.links, is_layer=True)
 
 
 @dataclass(frozen=True, slots=True)

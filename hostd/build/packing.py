@@ -11,9 +11,12 @@ from functools import partial
 from typing import Protocol
 
 from hostd.build import tar
+from hostd.errors import InvalidError
 from hostd.fs import CAS, Node, Tree
 from hostd.fs.streaming.blocking import BlockingReader
+from hostd.fs.unpacked.entries import WHITEOUT
 from hostd.memory import PIECE_BYTES
+from hostd.shared.file_names import spell
 
 GZIP_LEVEL = 3
 """A third of the time of Docker's 6, for 4 % more bytes (site-packages of scikit-learn)."""
@@ -30,7 +33,11 @@ _KINDS = {
 
 
 def pack(
-    tree: Tree, source: CAS | BlockingReader, links: Container[Node] | None = None
+    tree: Tree,
+    source: CAS | BlockingReader,
+    links: Container[Node] | None = None,
+    *,
+    is_layer: bool = False,
 ) -> Iterator[bytes]:
     """The archive of a tree or layer, in pieces of about a MiB. Sockets are left out: tar has none.
 
@@ -38,6 +45,7 @@ def pack(
 
     Raises:
         BlobMissingError, BlobCorruptError: of a file's content.
+        InvalidError: with ``is_layer``, a name would be read as a deletion.
     """
     content = partial(_content, cas=source) if isinstance(source, CAS) else source.files_in(tree)
     buffer = bytearray()
@@ -46,10 +54,16 @@ def pack(
         name = b"./" if path == b"/" else path[1:] + (b"/" if node.is_dir else b"")
         if node.is_whiteout:
             above, _, hidden = path[1:].rpartition(b"/")
-            hidden = b".wh." + hidden
+            hidden = WHITEOUT + hidden
             name = above + b"/" + hidden if above else hidden
             buffer += tar.header(tar.Member(name=name))
             continue
+        if is_layer and b"/" + WHITEOUT in path:
+            raise InvalidError(
+                f"an archive of images cannot hold {spell(path)}, because there a name that"
+                " begins with .wh. deletes another file",
+                hint="rename or remove it in a further step",
+            )
         kind = _KINDS.get(stat.S_IFMT(node.mode))
         if kind is None:
             continue

@@ -13,6 +13,7 @@ import pytest
 import zstandard
 
 from hostd.build import compression
+from hostd.build.packing import pack
 from hostd.build.tar import END, Member, Reader, header, padded
 from hostd.build.unpacking import unpack
 from hostd.errors import InvalidError
@@ -274,3 +275,10 @@ def test_several_compressed_parts_are_one_stream(cas):
     data = archive(entry("a", b"1" * 3000), entry("b"))
     packed = gzip.compress(data[:700]) + gzip.compress(data[700:]) + bytes(100)
     assert names(unpack([packed], cas).tree) == [b"/a", b"/b"]
+
+
+def test_a_layer_is_not_packed_with_a_file_that_would_delete_another(cas):
+    tree = unpack([archive(entry("a/big"), entry("a/.wh.big"))], cas).tree
+    assert names(unpack(pack(tree, cas), cas).tree) == [b"/a", b"/a/.wh.big", b"/a/big"]
+    with pytest.raises(InvalidError, match=r"cannot hold /a/\.wh\.big"):
+        list(pack(tree, cas, is_layer=True))
