@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,10 +21,12 @@ from hostd.control.storage.saves import unsaved_of_job, unsaved_text
 from hostd.errors import ConflictError
 from hostd.fs import FileSystem, ImageStore
 from hostd.jobs.controller import JobController
-from hostd.jobs.options import parse_dependency
+from hostd.jobs.options import parse_array, parse_dependency
 from hostd.store import Store
+from hostd.store.work.job_records import JobAttemptRow
 from hostd.store.work.purged_tasks import PurgeTaskFiles
 
+TASKS_AT_ONCE: Final = 1_000
 READ_WAIT_S: Final = scaled(20.0)
 
 
@@ -78,14 +82,22 @@ class FilePurges:
                         hint="wait until that job has started, or cancel it",
                     )
 
+    async def _begun_attempts(self, found: Found) -> AsyncIterator[JobAttemptRow]:
+        """Yield the attempts whose commands have started, without holding all of a large array."""
+        row, position = found
+        indexes = parse_array(row.terms.array).indexes if position is None else [position]
+        for part in batched(indexes, TASKS_AT_ONCE, strict=False):
+            for each in await self.store.jobs.attempts(row.id, part[0], last=part[-1], limit=-1):
+                if each.began_at_us:
+                    yield each
+
     async def _finish_results(self, found: Found) -> None:
         """Read the metrics that a host has left unread, while their files still exist."""
         row, readings = found.row, []
         files = ResultsFiles(self.fs, self.images, READ_WAIT_S)
         try:
             async with asyncio.timeout(READ_WAIT_S) as limit:
-                attempts = await self.store.jobs.attempts(row.id, found.position, limit=-1)
-                for attempt in (each for each in attempts if each.began_at_us):
+                async for attempt in self._begun_attempts(found):
                     # A large array takes longer than the limit, which is for a lack of progress.
                     limit.reschedule(asyncio.get_running_loop().time() + READ_WAIT_S)
                     image = await self.store.attempt_results.of(attempt.container_id)
