@@ -421,7 +421,11 @@ class JobAttempt(Attempt, Workload):
         elif end.outcome == "succeeded":
             end = replace(end, reason="; ".join((end.reason, *notes)))
         lasting = [each for each in self._parts.pending.of_container(self.id) if each.is_lasting]
-        return without_files(end, lasting) if lasting else end
+        if not lasting:
+            return end
+        end = without_files(end, lasting)
+        # A retry would write the same files, and leave one more unsaved copy of them.
+        return replace(end, is_final=end.is_final or end.outcome == "failed")
 
     def _origin(self, kept: KeptAttempt, root: RootFS) -> JobOrigin:
         return JobOrigin(
@@ -471,12 +475,12 @@ class JobAttempt(Attempt, Workload):
         if (end := self._jobs.durable_exits.found.pop(self.id, None)) is not None:
             self.say("the job had ended when its host went down, and its files are being saved")
             files = RankFiles(self._jobs.store, row, self._job.program.directory, self.say)
-            is_unjudged = self._job.terms.nodes > 1 and not end.had_wrong_content
+            is_unjudged = self._job.terms.nodes > 1 and not end.is_final
             return await files.judged(end) if is_unjudged else end
         if row.began_at_us or self.id in parts.pending.recovered:
             return self._ended("lost", "was lost: its host was rebooted")
         if why := await why_torn(self._jobs.store, row):
-            return replace(self._ended("failed", why), had_wrong_content=True)
+            return replace(self._ended("failed", why), is_final=True)
         if row.number > 1:
             self.say(f"attempt {row.number} starts on host {parts.host_name()}")
         if warning := self._job.program.image_warning:

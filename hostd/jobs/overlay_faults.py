@@ -133,7 +133,7 @@ class OverlayFaults:
         if not self._first_fault or end.outcome in ("cancelled", "lost"):
             return end
         reason = f"{end.reason}; {self._first_fault}"
-        return replace(end, outcome="failed", reason=reason, had_wrong_content=True)
+        return replace(end, outcome="failed", reason=reason, is_final=True)
 
     def _note(self) -> Path:
         assert self._allocation.root is not None, self._allocation.id

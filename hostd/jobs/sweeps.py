@@ -91,10 +91,10 @@ def array_of(sweep: Sweep, array: str) -> str:
         if len(alike) > 1:
             raise _invalid(f"--each: {' and '.join(alike)} would both be ${variable_of(name)}")
     text = " ".join(value for row in sweep.rows for value in row)
-    if "\0" in text or len(text) > SWEEP_CHARS_MAX:
-        raise _invalid(
-            f"the values of --each have a NUL, or more than {SWEEP_CHARS_MAX:,} characters"
-        )
+    if "\0" in text:
+        raise _invalid("a value of --each has a NUL character")
+    if len(text) > SWEEP_CHARS_MAX:
+        raise _invalid(f"the values of --each have more than {SWEEP_CHARS_MAX:,} characters")
     last = len(sweep.rows) - 1
     if not array.partition("%")[0].strip():
         return f"0-{last}{array}"

@@ -50,4 +50,5 @@ class SaveState(Struct, frozen=True, kw_only=True):
             files = f"some files outside the working directory of {subject.title}"
         elif subject.kind == "volume":
             files += " in a volume"
-        return f"{files} are not saved yet, and are only on host {self.host}: {self.problem}"
+        state = "cannot be saved" if self.is_lasting else "are not saved yet"
+        return f"{files} {state}, and are only on host {self.host}: {self.problem}"

@@ -66,11 +66,11 @@ def test_a_file_that_can_never_fit_holds_up_no_other_and_its_job_is_no_success()
         job = lab.job(1, script, "--shared-dir").strip()
         got = lab.try_ctl("job", "get", job, "--wait", "--to", "back")
         assert got.returncode != 0
-        assert "are not saved yet" in got.stderr
+        assert "cannot be saved" in got.stderr
         assert [each.name for each in (lab.work / "back").iterdir()] == ["table.csv"]
         assert lab.api("GET", f"/jobs/{job}")["state"] == "failed"
         assert lab.try_ctl("cluster", "check").returncode != 0
-        assert "not saved yet" in lab.try_ctl("job", "open", job).stderr
+        assert "cannot be saved" in lab.try_ctl("job", "open", job).stderr
 
 
 @pytest.fixture(scope="module")

@@ -201,7 +201,7 @@ def deep_files_in_a_volume(daemon, amount, directory):
     volume = f"deep-{amount}"
     daemon.run("volume", "create", volume)
     line = "echo trained >/out/model; " + deep_directories("/out", amount)
-    _, reason = run_job(daemon, directory, line, "--volume", f"{volume}:/out")
+    _, reason = run_job(daemon, directory, line, "--retries=2", "--volume", f"{volume}:/out")
     assert "model" in daemon.run("volume", "ls", volume)
     if reason:
         raise Refusal(reason)
@@ -211,7 +211,7 @@ def deep_files_in_a_volume(daemon, amount, directory):
 def deep_files_of_a_job(daemon, amount, directory):
     depth = "$(pwd | tr -cd / | wc -c)"
     line = f"echo trained >model; mkdir -p $(printf 'd/%.0s' $(seq $(({amount} - {depth}))))"
-    job, reason = run_job(daemon, directory, line)
+    job, reason = run_job(daemon, directory, line, "--retries=2")
     assert "model" in daemon.hostctl("job", "get", job, "--list").stdout
     if reason:
         raise Refusal(reason)

@@ -133,7 +133,7 @@ async def submit_job(
         ("mine", "1: only those of who asks"),
         ("owner", "only those of this user"),
         ("name", "only those with this name"),
-        ("text", "only those whose name or owner contains this, or with this piece of an id"),
+        ("text", "only those with this in name or owner, or with six or more digits of an id"),
         ("state", "only those that are so"),
         ("all", "1: also those that have ended"),
         ("limit", "how many, 10,000 at most"),

@@ -111,7 +111,7 @@ class RankFiles:
         else:
             return end
         reason = f"{end.reason}; {reason}"
-        return replace(end, outcome="failed", reason=reason, had_wrong_content=True)
+        return replace(end, outcome="failed", reason=reason, is_final=True)
 
 
 async def why_torn(store: Store, row: JobAttemptRow) -> str:

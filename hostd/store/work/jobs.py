@@ -184,8 +184,9 @@ class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
     """The part of ``cpu_s`` in the kernel."""
     lacks_files: bool = False
     """Some of its last files are not saved."""
-    had_wrong_content: bool = False
-    """An overlay has shown it outdated data. As after a collision, no further attempt follows."""
+    is_final: bool = False
+    """No further attempt follows, as after a collision. An overlay has shown this one outdated
+    data, or its files can never be saved."""
 
 
 class AddJob(Change, frozen=True, kw_only=True):
@@ -339,7 +340,7 @@ def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...], at_us: int) -> No
     record_rank_ends(db, complete, at_us)
     db.executemany(
         f"UPDATE job_attempts SET has_collided = 1 WHERE {_OPEN}",  # noqa: S608
-        ((each.container_id,) for each in ends if each.had_wrong_content),
+        ((each.container_id,) for each in ends if each.is_final),
     )
     db.executemany(
         "UPDATE job_attempts SET ended_at_us = ?2, outcome = ?3, reason = ?4, exit_status = ?5,"  # noqa: S608
