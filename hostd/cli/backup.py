@@ -16,8 +16,8 @@ from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import duration, moment, plain, size
 from hostd.errors import ConflictError, ConnectionError, ExecutionError, InvalidError, TimeoutError
+from hostd.memory import PIECE_BYTES
 from hostd.runner.text_decoding import HINT
-from hostd.sdk.client import UPLOAD_CHUNK_BYTES
 from hostd.shared.units import DAY
 
 BACKUP = "/api/v1/cluster/backup"
@@ -286,7 +286,7 @@ def restore_backup(settings: Settings, file: Path) -> None:
 
 def _send(settings: Settings, action: str, file: Path) -> Item:
     with file.open("rb", buffering=0) as source:
-        pieces = iter(lambda: source.read(UPLOAD_CHUNK_BYTES), b"")
+        pieces = iter(lambda: source.read(PIECE_BYTES), b"")
         record: Item = settings.client().upload(f"{BACKUP}/{action}", pieces)
     return record
 
