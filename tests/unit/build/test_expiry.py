@@ -61,7 +61,7 @@ async def test_images_expire_only_by_uses_that_were_recorded(
 
     store = SimpleNamespace(
         images=SimpleNamespace(layers=lambda: answer(rows), all=lambda: answer([])),
-        job_expiry=SimpleNamespace(is_due=lambda _: answer(False)),
+        job_expiry=SimpleNamespace(commands=lambda *_, **__: answer([])),
         propose=lambda command: answer(proposed.append(command)),
     )
     expiry = with_parts(

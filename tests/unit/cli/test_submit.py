@@ -296,7 +296,7 @@ def test_what_cannot_go_is_named(job, refusal, monkeypatch, here):
     assert r"caf\xe9' is not UTF-8" in refusal("true")
     write(".hostdignore", data="caf?")
     write("data/1", "data/2", "data/3")
-    monkeypatch.setattr(job_directory, "FILES_MAX", 5)
+    monkeypatch.setattr(job_directory, "SOURCE_FILES_MAX", 4)
     assert "most in data" in refusal("true")
     shutil.rmtree(here)
     assert "the current directory is gone" in refusal("true")

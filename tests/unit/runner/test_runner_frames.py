@@ -7,6 +7,7 @@ import pytest
 from hostd import model
 from hostd.agent.functions.runner_frames import KINDS, FrameDecoder, ProtocolViolation
 from hostd.runner import wire
+from hostd.shared import limits
 
 
 def frame(kind: int, token: int, *fields: bytes) -> bytes:
@@ -17,7 +18,7 @@ TIMINGS = wire.TIMINGS.pack(1, 2, 3)
 
 
 def test_limit_is_the_same_on_both_sides() -> None:
-    assert wire.PAYLOAD_BYTES_MAX == model.PAYLOAD_BYTES_MAX
+    assert wire.PAYLOAD_BYTES_MAX == limits.PAYLOAD_BYTES_MAX
     assert wire.PROTOCOL_VERSION == model.PROTOCOL_VERSION
 
 

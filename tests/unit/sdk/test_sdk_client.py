@@ -12,6 +12,7 @@ import pytest
 from hostd import exception, model
 from hostd.sdk import map_call, payload, websocket
 from hostd.sdk.client import Client
+from hostd.shared import limits
 from tests.fakes.fake_api import FakeAPI
 
 
@@ -122,6 +123,6 @@ def test_an_answer_that_breaks_off_is_a_connection_error(tmp_path: Path) -> None
 
 
 def test_limits_agree_with_the_daemons() -> None:
-    assert payload.PAYLOAD_BYTES_MAX == model.PAYLOAD_BYTES_MAX
+    assert payload.PAYLOAD_BYTES_MAX == limits.PAYLOAD_BYTES_MAX
     assert map_call.OUTSTANDING_MAX == model.INPUTS_OUTSTANDING_MAX
-    assert websocket.MESSAGE_BYTES_MAX == model.PAYLOAD_BYTES_MAX + 2**20
+    assert websocket.MESSAGE_BYTES_MAX == limits.PAYLOAD_BYTES_MAX + 2**20

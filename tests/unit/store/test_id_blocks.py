@@ -1,18 +1,17 @@
 """No two Unix accounts get the same block of subordinate ids."""
 
-import sqlite3
 from contextlib import closing
 
 import pytest
 
-from hostd.store.access.id_blocks import TABLES, ClaimIdBlock
+from hostd.store.access.id_blocks import ClaimIdBlock
 from hostd.store.change import Reject
 from hostd.store.domains import apply
+from tests.support.counted_reads import state
 
 
 def test_accounts_that_prefer_one_block_get_different_ones_and_keep_them():
-    with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(TABLES)
+    with closing(state()) as db:
 
         def claim(uid):
             return apply(db, 1, ClaimIdBlock(at_us=1, uid=uid, blocks=3))
