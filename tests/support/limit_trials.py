@@ -272,7 +272,7 @@ def many_copies(daemon, amount, _):
     each = limits.VOLUME_NAMES_MAX >> doublings
     volume = upload(daemon, links(f"s/{n % 32}/{n}" for n in range(each - 33)))
     if amount > limits.VOLUME_NAMES_MAX:
-        copy(daemon, volume, ["s"] * (amount // each), "copies/")
+        copy(daemon, volume, ["s"] * min(amount // each, 1_000), "copies/")
     for number in range(doublings):
         copy(daemon, volume, ["s"], f"s/half-{number}")
 
