@@ -232,7 +232,7 @@ async def test_the_files_of_a_lost_index_outlast_routine_collections(tmp_path, m
     async with storage_lab(tmp_path, 2) as lab:
         host = lab.hosts[1]
         image = await lab.save(host, blobs := host.write(2))
-        monkeypatch.setattr(lab.store.holders, "all", lambda: asyncio.sleep(0, {image: ["job 1"]}))
+        monkeypatch.setattr(lab.store.holders, "names", lambda: asyncio.sleep(0, {image}))
         for each in lab.hosts:
             each.images.delete(image)
         await host.keeper._collector.collect(grace_s=0, uploads_kept_s=UPLOADS_KEPT_S)
