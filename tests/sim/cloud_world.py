@@ -37,6 +37,7 @@ from hostd.store.change import Reject
 from hostd.store.cloud import cloud_state as cloud
 from hostd.store.cloud.cloud_records import CloudRecords
 from hostd.store.cloud.cloud_spending import DAY_US, date_of
+from hostd.store.engine import deferred_deletions
 from tests.fakes.unlike_hosts import host
 from tests.sim.cloud_provider import SimCloud
 from tests.sim.virtual_loop import VirtualLoop
@@ -165,7 +166,7 @@ class World:
         self.steps = self.kill_at = 0
         self.boot_s = lambda: 30.0
         self.db = in_memory(isolation_level=None)
-        self.db.executescript(cloud.TABLES)
+        self.db.executescript(cloud.TABLES + deferred_deletions.TABLES)
         self.cloud = CloudRecords(self)
         self.lab = [host("lab", "NVIDIA L4", cpu=4.0, is_leader=True)] if lab is None else lab
         self.region = SimCloud(self, is_like_gce=is_like_gce)
