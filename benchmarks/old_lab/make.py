@@ -34,6 +34,9 @@ DAY_US = 86_400 * 10**6
 PEOPLE = ("ada", "bob", *(f"person{number}" for number in range(18)))
 SAMPLES = "samples.json"
 """This file of the directory has the people's tokens, and the id of one thing of each kind."""
+WRITTEN_FILE = "model.bin"
+"""This file of the directory has the content that most jobs have written."""
+ROWS = "1\n"
 KINDS_OF_JOBS = ("trained",) * 15 + ("plain",) * 2 + ("failed", "cancelled", "array")
 TRAIN = """
 echo step,loss > metrics.csv
@@ -95,7 +98,7 @@ def _run_samples(host: DaemonProcess, folder: Path) -> dict[str, Any]:
     request("POST", "/api/v1/users", {"name": "admin", "role": "admin"})
     tokens["admin"] = request("POST", "/api/v1/tokens", {"user": "admin"})["token"]
     ada = Person(host, tokens["ada"])
-    for name, text in {"train.sh": TRAIN, "service.py": APP, "rows.txt": "1\n"}.items():
+    for name, text in {"train.sh": TRAIN, "service.py": APP, "rows.txt": ROWS}.items():
         (folder / name).write_text(text)
     ada.run("volume", "create", "data")
     ada.run("volume", "put", "data", str(folder / "rows.txt"), "/rows.txt")
@@ -198,6 +201,7 @@ def make(data_dir: Path, jobs: int) -> dict[str, Any]:
         _add_images_and_volumes(host, samples, jobs // 1_000)
     _add_history(data_dir / "state.db", samples, jobs)
     _index_copies(data_dir, samples)
+    (data_dir / WRITTEN_FILE).write_text(ROWS)
     (data_dir / SAMPLES).write_text(json.dumps(samples))
     return samples
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from playwright.sync_api import expect
 
-from benchmarks.old_lab.make import JOBS_A_DAY, Person
+from benchmarks.old_lab.make import JOBS_A_DAY, WRITTEN_FILE, Person
 from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from tests.browser import Tab
@@ -56,12 +56,22 @@ COMMANDS = (
     *("status", "work", "work --all", "ps", "ps --all", "events", "usage", "whoami"),
     *("job list", "job list --all", "job list --all --mine", "job list --state failed"),
     *("job show {job}", "job show train-3", "job show nowhere", "job compare {job} {other_job}"),
-    *("job diff {job} {other_job}", "job purge --older-than 3d --dry-run", "origin {file}"),
+    *(
+        "job diff {job} {other_job}",
+        "job purge --user ada --older-than 3d --dry-run",
+        "origin {file}",
+    ),
     *("logs {job}", "logs nowhere", "explain {job}", "explain nowhere", "gpu list", "gpu names"),
     *("workspace list", "sandbox list", "sandbox list --all", "sandbox show {sandbox}"),
-    *("image list", "image builds", "image show {image}", "image tree {image}", "image overlap"),
-    *("volume list", "volume deleted", "volume show {volume}", "volume ls {volume}"),
-    *("volume du {volume}", "volume versions {volume}", "volume conflicts {volume}"),
+    *(
+        "image list",
+        "image builds",
+        "image show {image}",
+        "image tree {image}",
+        "image overlap {image} {image}",
+    ),
+    *("volume list", "volume deleted", "volume show ada/data", "volume ls ada/data"),
+    *("volume du ada/data", "volume versions ada/data", "volume conflicts ada/data"),
     *("secret list", "dict list", "queue list", "model list", "environment list"),
     *("app list", "app show {app}", "app history {app}", "function show {function}"),
     *("schedule list", "calls list", "calls show {call}", "calls graph {call}"),
@@ -116,7 +126,7 @@ def things_of(ada: Person, samples: dict[str, Any], jobs: int) -> dict[str, str]
         "number": "5",
         "day": days[0],
         "next_day": days[1],
-        "file": __file__,
+        "file": str(ada.host.data_dir / WRITTEN_FILE),
     }
 
 
