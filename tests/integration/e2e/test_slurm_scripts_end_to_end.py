@@ -117,6 +117,7 @@ def test_a_step_and_a_script_run_in_an_image_of_the_lab(site, tmp_path):
         "FROM debian_slim\nENV MARK=image\nRUN echo built > /opt/mark\n"
     )
     site.daemon.hostctl("build", "--name", "trainer", str(tmp_path), check=True, timeout_s=300)
+    site.daemon.hostctl("image", "share", "trainer", check=True)
     srun = f"srun --container-name=one --container-mounts={site.home}:/work"
     script = f"""{srun} --container-image=trainer sh -c 'cat /opt/mark; echo $MARK > /opt/new; id -u'
     echo up; until [ -e go ]; do sleep 0.1; done
