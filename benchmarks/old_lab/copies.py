@@ -1,6 +1,6 @@
 """What the copies of an old lab's state cost: two hosts' joins, a backup, and its restore.
 
-    python -m benchmarks.old_lab.copies [--jobs 20000 200000] [--keep DIRECTORY]
+    python -m benchmarks.old_lab.copies [--jobs 100000 1000000] [--keep DIRECTORY]
 
 Each step runs at each size, in a lab of ``make.py``. It is linear if its time for each job does not
 grow. The joins and the backup run beside a bystander, and the leader's changes are counted. With
@@ -158,7 +158,7 @@ def measure(original: Path, jobs: int, top: Path) -> dict[str, dict[str, Any]]:
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, nargs="+", default=[20_000, 200_000])
+    parser.add_argument("--jobs", type=int, nargs="+", default=[100_000, 1_000_000])
     parser.add_argument("--keep", type=Path, help="make the labs here, or use those that it has")
     options = parser.parse_args()
     CACHE.mkdir(parents=True, exist_ok=True)
