@@ -24,6 +24,7 @@ class Container:
 
     __slots__ = (
         "allocation",
+        "awaited_depth",
         "begun_us",
         "begun_wall_us",
         "browsers",
@@ -98,6 +99,8 @@ class Container:
         """It ends because its owner has borrowed. Its inputs run again, and that is no retry."""
         self.children: dict[int, int] = {}
         """Open calls that its inputs made, by the token of the input."""
+        self.awaited_depth = 0
+        """While it has children: no call that it waits for, even indirectly, is less deep."""
         self.kept_requests: set[int] = set()
         """The tokens of web requests that an earlier leader has placed, and that go on."""
         self.is_waiting = False

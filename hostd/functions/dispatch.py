@@ -240,13 +240,24 @@ class Pool:
     def may_begin(self) -> bool:
         """Whether one more container may be busy with the next input.
 
-        There are more than ``max_containers`` only after nested calls: those that wait for such a
-        call do not count for it (see ``nesting``), but they do for everybody else.
+        There are more than ``max_containers`` only after nested calls: see ``giving_way``.
         """
         most = self.limits.max_containers
-        if most is None or self.busy < most:
-            return True
-        return self.line.nested > 0 and self.busy - self.waiting < most
+        return most is None or self.busy < most or self.busy - self.giving_way() < most
+
+    def giving_way(self) -> int:
+        """Count the waiting containers that the next input may ignore, as they may depend on it.
+
+        A container that only waits for deeper calls than that input keeps its place within
+        ``max_containers``. The module ``nesting`` explains why that causes no deadlock.
+        """
+        if not (self.line.nested and self.waiting):
+            return 0
+        if self.limits.max_containers is None:
+            return self.waiting
+        depth = next(iter(self.line)).call.depth
+        containers = self.containers.values()
+        return sum(each.is_waiting and each.awaited_depth <= depth for each in containers)
 
     def free_container(self) -> Container | None:
         """The container that should take the next input, if one can."""
@@ -490,10 +501,10 @@ class Pool:
             # Containers on silent hosts may come back.
             absent = len(set(self.line.absent.values()))
             count = max(min(count, most - len(self.containers) - absent), 0)
-        if not (self.line.nested and self.waiting):
+        if not (giving_way := self.giving_way()):
             return count
-        load = replace(load, queued=self.line.nested, running=self.busy - self.waiting)
-        ready = self.ready - self.waiting
+        load = replace(load, queued=self.line.nested, running=self.busy - giving_way)
+        ready = self.ready - giving_way
         for_nested = containers_to_start(
             load, self.limits, starting=self.starting, ready=ready, stopping=self.stopping
         )

@@ -1,10 +1,15 @@
 """Calls that code in containers makes: parents that wait never keep a child from running.
 
 A container whose every input waits for a call of its own is *waiting*. Where an input of such a
-nested call needs a place, waiting containers count for nothing: not against ``max_containers`` of
-its function, nor against the host's limit or its promised processors and memory. So there is always
-a place for the child that somebody waits for, however many parents there are. Inputs of clients get
-no such favour, or a map over parents would fill the host with them.
+nested call needs a place, waiting containers do not count against the host's limit or its promised
+processors and memory. So there is always a place for the child that somebody waits for, however
+many parents there are. Inputs of clients get no such favour, or a map over parents would fill the
+host with them.
+
+People use ``max_containers`` to keep inputs from running side by side, so it is exceeded only for
+an input that is as deep as what a waiting container waits for. The inputs of a nested map thus stay
+within the limit, while a function can call itself. There is no deadlock: the deepest queued input
+is held up only by containers that wait for deeper inputs, and those are running.
 
 A spawned call has no such parent. But while code in a container waits for its result, it is treated
 as a nested one: its inputs go before others, and the container leaves its place.
@@ -97,7 +102,8 @@ class Nesting:
     def begun(self, call: Call) -> None:
         """A nested call was opened: its parent waits from now on."""
         if call.parent is not None:
-            self._waits(call.parent)
+            # A new leader is asked for calls again in any order, so their depths may be wrong.
+            self._waits(call.parent, depth=call.depth if call.origin == call.id else 0)
 
     def ended(self, call: Call) -> None:
         """A call has ended: its parent, if it has one, may go on."""
@@ -114,7 +120,7 @@ class Nesting:
                 by_pool.setdefault(call.pool, set()).add(call)
         for pool, deeper in by_pool.items():
             pool.line.deepen(deeper, depth)
-        self._waits(parent)
+        self._waits(parent, depth=0)  # These calls may have made nested calls at any depth.
         for call in calls:
             self._pump(call.pool)
         try:
@@ -122,10 +128,16 @@ class Nesting:
         finally:
             self._goes_on(parent)
 
-    def _waits(self, parent: Parent) -> None:
+    def _waits(self, parent: Parent, *, depth: int) -> None:
         container = parent.container
+        if not container.children:
+            container.awaited_depth = depth
         container.children[parent.token] = container.children.get(parent.token, 0) + 1
         self.look_at(container)
+        for each in list(_with_ancestors(parent)):
+            each.awaited_depth = min(each.awaited_depth, depth)
+            if each.pool.line.nested:
+                self._pump(each.pool)
 
     def _goes_on(self, parent: Parent) -> None:
         if parent.token not in parent.container.children:
@@ -146,3 +158,12 @@ class Nesting:
         if container.children and not container.is_waiting and len(container.in_flight) > 1:
             self._take_back_waiting(container)
         self._fleet.set_waiting(container, waits=container.is_all_waiting)
+
+
+def _with_ancestors(first: Parent) -> Iterator[Container]:
+    """Yield a parent's container, and those that wait for it through nested calls."""
+    parent: Parent | None = first
+    while parent is not None and parent.token in parent.container.children:
+        yield parent.container
+        entry = parent.container.in_flight.get(parent.token)
+        parent = entry.call.parent if entry is not None else None

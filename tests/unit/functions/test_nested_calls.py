@@ -150,3 +150,49 @@ async def test_parents_that_die_leave_no_trace(one: ClusterOfOne) -> None:
     one.launcher.containers[1].answer()
     assert one.sink.results(child) == [(0, "ok")]
     one.scheduler.check()
+
+
+def inputs_that_run(one, function):
+    """Let all containers that the scheduler wants start, and return what those of a function run."""
+    for _ in range(3):
+        one.advance(1)
+        for container in one.launcher.live:
+            if not container.is_ready:
+                container.ready()
+    return {e.payload: e for e in one.launcher.live if e.function.id == function and e.inputs}
+
+
+@pytest.mark.parametrize("runs", [1, 2])
+async def test_nested_inputs_stay_within_the_maximum_while_a_sibling_waits(one, runs):
+    outer, inner = one.function("outer"), one.function("inner")
+    serial = one.function("serial", max_containers=1)
+    for root in [busy(one, outer) for _ in range(runs)]:
+        one.call(serial, b"first", b"second", by=root)
+    first = inputs_that_run(one, serial)[b"first"]
+    one.call(inner, b"child", by=first)
+    inputs_that_run(one, serial)
+    assert [each for each in one.launcher.live if each.function.id == serial] == [first]
+
+
+async def test_functions_with_one_container_can_call_each_other_crosswise(one):
+    outer = one.function("outer")
+    left, right = one.function("left", max_containers=1), one.function("right", max_containers=1)
+    root = busy(one, outer)
+    one.call(left, b"left", by=root)
+    one.call(right, b"right", by=root)
+    one.call(right, b"from the left", by=inputs_that_run(one, left)[b"left"])
+    one.call(left, b"from the right", by=inputs_that_run(one, right)[b"right"])
+    assert b"from the left" in inputs_that_run(one, right)
+
+
+async def test_child_of_a_spawned_call_runs_when_a_deeper_container_depends_on_it(one):
+    outer, inner = one.function("outer"), one.function("inner")
+    serial, other = one.function("serial", max_containers=1), one.function("other")
+    one.call(serial, b"deep", by=busy(one, outer))
+    one.call(inner, b"deeper", by=inputs_that_run(one, serial)[b"deep"])
+    deeper = inputs_that_run(one, inner)[b"deeper"]
+    spawned = one.call(other, b"spawned")
+    one.call(serial, b"shallow", by=inputs_that_run(one, other)[b"spawned"])
+    assert b"shallow" not in inputs_that_run(one, serial)
+    with one.scheduler.waiting(deeper.id, "", [spawned]):
+        assert b"shallow" in inputs_that_run(one, serial)
