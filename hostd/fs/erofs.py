@@ -81,8 +81,13 @@ def write_index(tree: Tree) -> bytes:
             without content, a directory in two places, a mark that belongs to layers.
     """
     out = io.BytesIO()
-    _Writer(out, io.BytesIO()).write(tree.root)
+    write_index_to(tree, out)
     return out.getvalue()
+
+
+def write_index_to(tree: Tree, out: BinaryIO) -> None:
+    """Write what ``write_index`` returns to an empty file."""
+    _Writer(out, io.BytesIO()).write(tree.root)
 
 
 def stream_index(
@@ -146,7 +151,8 @@ class _Listing:
         """Which children are directories."""
         self.tight: list[tuple[bytes, bytes]] = []
         """Records with data beside the inode, and data that lies elsewhere."""
-        free: list[bytes] = []
+        free = io.BytesIO()  # Joining a list would hold all records twice.
+        self.free_slots = [0]
         tight_at, free_at = [], []
         kinds = []
         for at, node in enumerate(self.nodes):
@@ -157,13 +163,13 @@ class _Listing:
                 continue
             record, behind, is_free = record_of(node)
             if is_free:
-                free.append(record + bytes(-len(record) % SLOT))
+                slots = free.write(record + bytes(-len(record) % SLOT)) // SLOT
+                self.free_slots.append(self.free_slots[-1] + slots)
                 free_at.append(at)
             else:
                 self.tight.append((record, behind))
                 tight_at.append(at)
-        self.free = b"".join(free)
-        self.free_slots = list(itertools.accumulate((len(r) // SLOT for r in free), initial=0))
+        self.free = free.getvalue()
         self.file_at = tight_at + free_at
         self.file_ids = [id(self.nodes[at]) for at in self.file_at]
         self.has_twins = len(set(self.file_ids)) < len(self.file_ids)
@@ -363,8 +369,8 @@ class _Writer:
         """Some file has its inode already: it gets one more link."""
         listing = entry.listing
         slots = listing.free_slots
-        free = [listing.free[a * SLOT : b * SLOT] for a, b in itertools.pairwise(slots)]
-        records = [*listing.tight, *((record, b"") for record in free)]
+        free = ((listing.free[a * SLOT : b * SLOT], b"") for a, b in itertools.pairwise(slots))
+        records = itertools.chain(listing.tight, free)
         for number, (record, behind) in enumerate(records):
             key, at = listing.file_ids[number], listing.file_at[number]
             nid = self.nid_of.get(key)

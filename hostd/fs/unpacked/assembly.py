@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from hostd.fs.erofs import write_index
+from hostd.fs.erofs import write_index_to
 from hostd.fs.index import IndexReader
 from hostd.fs.tree import Node, Tree, merge_layer
 from hostd.fs.unpacked.entries import read_listing, too_many_names, tree_of
@@ -63,7 +63,8 @@ def write_tree(tree: Tree, path: str) -> WrittenIndex:
     summary = FinalSummary(TreeSummary(tree))
     if summary.entries > IMAGE_NAMES_MAX:
         raise too_many_names(IMAGE_NAMES_MAX)
-    Path(path).write_bytes(write_index(tree))
+    with Path(path).open("wb") as out:
+        write_index_to(tree, out)
     return WrittenIndex(path, summary)
 
 

@@ -32,9 +32,6 @@ def daemon(tmp_path_factory):
 def trials(side):
     for name, trial in TRIALS.items():
         marks = [pytest.mark.long] if side in trial.long else []
-        if (side, name) == ("below", "many_attributes"):
-            reason = "writing the index takes four times the attributes, more than the pool's 2 GiB"
-            marks.append(pytest.mark.xfail(reason=reason, raises=Refusal, strict=True))
         yield pytest.param(trial, id=name, marks=marks)
 
 
