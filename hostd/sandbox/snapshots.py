@@ -33,6 +33,7 @@ from hostd.store.images import NEVER_US
 from hostd.store.memory_snapshots import MemorySnapshot, RecordMemorySnapshot
 
 EXPIRE_EVERY_S = scaled(2.0)
+EXPIRED_PER_SEARCH = 20
 
 
 class Images(Protocol):
@@ -186,7 +187,10 @@ def _gist(error: ContainerStartError) -> str:
 async def expire_snapshots(store: Store, clock: Clock) -> None:
     """Delete the images of snapshots whose time is over, until cancelled. The leader runs this."""
     while True:
-        if await store.images.any_expired(retention_time_us(clock.wall_us())):
-            with contextlib.suppress(Error):  # No majority or no space: the next round goes on.
-                await store.propose(ExpireImages(at_us=retention_time_us(clock.wall_us())))
+        now_us = retention_time_us(clock.wall_us())
+        with contextlib.suppress(Error):  # No majority or no space: the next round goes on.
+            while images := await store.images.expired(now_us, limit=EXPIRED_PER_SEARCH):
+                # One command for each, because it looks for the image in all apps and kept jobs.
+                for image in images:
+                    await store.propose(ExpireImages(at_us=now_us, images=(image,)))
         await asyncio.sleep(EXPIRE_EVERY_S)

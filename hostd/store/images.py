@@ -79,7 +79,9 @@ class RecordImage(Change, frozen=True, kw_only=True):
 
 
 class ExpireImages(Change, frozen=True, kw_only=True):
-    """Forget images whose time is over, but those with a name, an app or a running sandbox."""
+    """Forget those of these images whose time is over, and that nothing uses or names."""
+
+    images: tuple[ImageId, ...] = ()
 
 
 class NameImage(Change, frozen=True, kw_only=True):
@@ -176,7 +178,7 @@ def _record_image(db: sqlite3.Connection, _index: int, command: RecordImage) -> 
 
 
 _EXPIRED = """
-SELECT id FROM images WHERE expires_at_us <= ?
+SELECT id FROM images WHERE expires_at_us <= ?1
 AND id NOT IN (SELECT image_id FROM image_names)
 AND id NOT IN (SELECT image_id FROM own_image_names)
 AND NOT EXISTS (SELECT 1 FROM jobs WHERE jobs.id IN kept_jobs AND instr(layers, images.id))
@@ -186,8 +188,9 @@ AND NOT EXISTS (SELECT 1 FROM app_versions WHERE instr(CAST(definition AS TEXT),
 
 
 def _expire_images(db: sqlite3.Connection, index: int, command: ExpireImages) -> object:
-    for (image_id,) in db.execute(_EXPIRED, (command.at_us,)).fetchall():
-        _delete_image(db, index, DeleteImage(at_us=command.at_us, image_id=image_id))
+    for image_id in command.images:
+        if db.execute(_EXPIRED + "AND id = ?2", (command.at_us, image_id)).fetchall():
+            _delete_image(db, index, DeleteImage(at_us=command.at_us, image_id=image_id))
     return None
 
 
@@ -356,9 +359,9 @@ class Images:
             for row in await self._reader.rows(_IMAGES + "ORDER BY created_at_us DESC, id")
         ]
 
-    async def any_expired(self, now_us: int) -> bool:
-        """Whether ``ExpireImages`` has something to do."""
-        return bool(await self._reader.rows(_EXPIRED + "LIMIT 1", (now_us,)))
+    async def expired(self, now_us: int, *, limit: int) -> list[ImageId]:
+        """Return some of the images that ``ExpireImages`` would forget."""
+        return [row[0] for row in await self._reader.rows(_EXPIRED + "LIMIT ?2", (now_us, limit))]
 
     async def layer(self, key: str) -> ImageId | None:
         """The image that a build step with this cache key made."""

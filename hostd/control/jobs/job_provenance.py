@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import shlex
 from collections.abc import Sequence
@@ -43,6 +44,7 @@ from hostd.store.work.jobs import JobStatus
 
 ATTEMPTS_MAX = 200_000
 """A record covers so many attempts. They are read only for a job that was changed."""
+PROTECTION_POLL_S = 0.05
 
 
 def options_of(row: JobRow) -> dict[str, str]:
@@ -254,6 +256,9 @@ class Provenance:
         await self.store.propose(
             KeepJob(at_us=self.clock.wall_us(), id=found.row.id, is_kept=is_kept)
         )
+        # Whoever prunes a volume next counts on all versions being protected.
+        while await self.store.job_volumes.is_being_protected(found.row.id):  # noqa: ASYNC110
+            await asyncio.sleep(PROTECTION_POLL_S)
 
     async def _replicate(self, image: ImageId) -> None:
         """Return when a job's image has its copies, which its start has not waited for."""

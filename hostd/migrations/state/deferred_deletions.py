@@ -10,6 +10,10 @@ from hostd.migrations.sql import run_script
 _TABLES: Final = """
 ALTER TABLE objects ADD COLUMN content_id TEXT NOT NULL DEFAULT '';
 UPDATE objects SET content_id = id;
+ALTER TABLE job_volumes ADD COLUMN follows_keep INTEGER NOT NULL DEFAULT 0;
+UPDATE job_volumes SET follows_keep = 1 WHERE is_kept OR job_id IN kept_jobs;
+DROP INDEX job_volumes_by_job;
+CREATE INDEX job_volumes_by_job ON job_volumes (job_id, follows_keep);
 DROP TRIGGER dict_entries_go;
 DROP TRIGGER queue_partitions_go;
 DROP TRIGGER actions_go_with_job;

@@ -11,6 +11,8 @@ Three rules keep this invisible:
 1. A query that could reach such rows leaves them out, with ``is_deferred`` or by a join.
 2. A command that writes rows under a subject which may have been deleted calls ``finish`` first.
 3. The newest record is worked on first. So what a step defers is done before that step goes on.
+
+Keeping an array changes a row for each task, and so it uses the same steps.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from hostd.store.change import Change, Domain
+from hostd.store.files.stored_versions import PROTECT
 
 STEP_WEIGHT: Final = 500
 """The work of one step. A plain row weighs 1, and so does each page of a large value."""
@@ -82,6 +85,8 @@ Kind = Literal[
     "artifacts",
     "schedule",
     "grantee",
+    "versions to protect",
+    "versions to release",
     "old objects",
     "old partitions",
     "old results",
@@ -104,7 +109,7 @@ KINDS: Final[Mapping[Kind, tuple[Rows, ...]]] = {
         Rows("job_attempts", "job_id = ?1", "position, number, rowid", _WITH_TRIGGERS),
         Rows("job_rank_files", "job_id = ?1", "position, rank", key="job_id, position, rank"),
         Rows("job_tasks", "job_id = ?1", "position", key="job_id, position"),
-        Rows("job_volumes", "job_id = ?1", "rowid"),
+        Rows("job_volumes", "job_id = ?1", "follows_keep, rowid"),
         Rows("job_actions", "job_id = ?1", "position, code, at_us"),
     ),
     "call": (
@@ -116,6 +121,17 @@ KINDS: Final[Mapping[Kind, tuple[Rows, ...]]] = {
         Rows("schedule_runs", "schedule_id = ?1", "due_at_us", key="schedule_id, due_at_us"),
     ),
     "grantee": (Rows("grants", "grantee = ?1", "subject", key="subject, grantee"),),
+    "versions to protect": (
+        Rows("job_volumes", "job_id = ?1 AND follows_keep = 0", "rowid", action=PROTECT),
+    ),
+    "versions to release": (
+        Rows(
+            "job_volumes",
+            "job_id = ?1 AND follows_keep = 1",
+            "rowid",
+            action="UPDATE job_volumes SET follows_keep = 0, is_kept = 0",
+        ),
+    ),
     # The subject of these is a time. Their rows have expired, and need not be hidden.
     "old objects": (
         Rows(
@@ -193,6 +209,11 @@ def is_deferred(kind: Kind, subject: str) -> str:
 def defer(db: sqlite3.Connection, kind: Kind, subject: str | int) -> None:
     """Record a deletion."""
     db.execute(deferring(kind, "?"), (subject,))
+
+
+def cancel(db: sqlite3.Connection, kind: Kind, subject: str) -> None:
+    """Leave undone what remains of a record, because a later command has reversed it."""
+    db.execute("DELETE FROM deferred_deletions WHERE subject = ? AND kind = ?", (subject, kind))
 
 
 def expire(db: sqlite3.Connection, kind: Kind, before_us: int) -> None:

@@ -13,10 +13,10 @@ from hostd.errors import NotFoundError
 from hostd.ids import ImageId
 from hostd.store.change import Domain, Reject
 from hostd.store.files.live_volumes import copy_place
+from hostd.store.files.stored_versions import IS_STORED
 from hostd.store.objects import CreateObject, create_object, find_namesake
 from hostd.store.volumes import check_owners_quota
 from hostd.store.work import jobs
-from hostd.store.work.job_volumes import IS_STORED
 
 NEVER_US = 2**62
 """The expiry of a copy without a name, which is deleted with its job instead."""

@@ -15,6 +15,8 @@ import msgspec
 from hostd.errors import NotFoundError
 from hostd.ids import ContainerId, ImageId
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.engine.deferred_deletions import cancel, defer, is_deferred
+from hostd.store.files.stored_versions import IS_STORED, PROTECT
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -28,9 +30,10 @@ CREATE TABLE job_volumes (
     version       INTEGER NOT NULL,   -- likewise
     is_written    INTEGER NOT NULL,   -- 1: the attempt has committed a change
     is_kept       INTEGER NOT NULL,   -- 1: the image is protected, since it was there at keep
+    follows_keep  INTEGER NOT NULL DEFAULT 0,  -- 1: is_kept has been decided for a kept job
     PRIMARY KEY (container_id, volume_id)
 ) STRICT;
-CREATE INDEX job_volumes_by_job ON job_volumes (job_id);
+CREATE INDEX job_volumes_by_job ON job_volumes (job_id, follows_keep);
 CREATE INDEX job_volumes_kept ON job_volumes (image_id) WHERE is_kept;
 CREATE TRIGGER job_writes_volume AFTER INSERT ON volume_versions WHEN new.writer != '' BEGIN
     UPDATE job_volumes SET is_written = 1
@@ -78,17 +81,6 @@ CREATE TRIGGER volumes_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM replay_volumes WHERE job_id = old.id;
 END;
 """
-IS_STORED = """(
-    is_empty
-    OR EXISTS (SELECT 1 FROM volume_versions v
-               WHERE (v.volume_id, v.image_id) = (job_volumes.volume_id, job_volumes.image_id))
-    OR EXISTS (SELECT 1 FROM retired_versions r JOIN objects o ON o.id = r.volume_id
-               WHERE (r.volume_id, r.image_id) = (job_volumes.volume_id, job_volumes.image_id)
-               AND r.why_released = '')
-    OR EXISTS (SELECT 1 FROM job_volumes k INDEXED BY job_volumes_kept WHERE k.is_kept
-               AND (k.volume_id, k.image_id) = (job_volumes.volume_id, job_volumes.image_id))
-)"""
-"""SQL for whether the content of a row of ``job_volumes`` is still there."""
 _WHY_RELEASED = """(SELECT coalesce(max(why_released), '') FROM retired_versions r
     WHERE (r.volume_id, r.image_id) = (job_volumes.volume_id, job_volumes.image_id))"""
 
@@ -103,7 +95,10 @@ class MountedVersion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeepJob(Change, frozen=True, kw_only=True):
-    """Protect a job from expiry, with the versions that it has read or will read; or end that."""
+    """Protect a job from expiry, with the versions that it has read or will read; or end that.
+
+    The versions of a large array follow in deferred steps. See ``JobVolumes.is_being_protected``.
+    """
 
     id: str
     is_kept: bool
@@ -116,17 +111,14 @@ def record_versions(db: sqlite3.Connection, versions: Iterable[MountedVersion]) 
             "INSERT OR IGNORE INTO job_volumes SELECT ?1, ?2, job.id, ?4, ?3 = 0,"
             " coalesce(copy.name, (SELECT name FROM objects WHERE id = ?2), ?2),"
             " coalesce(copy.version, ?3),"
-            " EXISTS (SELECT 1 FROM volume_versions WHERE volume_id = ?2 AND writer = ?1), 0"
+            " EXISTS (SELECT 1 FROM volume_versions WHERE volume_id = ?2 AND writer = ?1), 0, 0"
             " FROM job_attempts a JOIN jobs job ON job.id = a.job_id"
             " LEFT JOIN replay_volumes copy ON copy.volume_id = ?2 AND ?3 = (copy.version > 0)"
             " WHERE a.container_id = ?1",
             msgspec.structs.astuple(each),
         )
-        _protect(db, "container_id = ? AND job_id IN kept_jobs", each.container_id)
-
-
-def _protect(db: sqlite3.Connection, where: str, key: str) -> None:
-    db.execute(f"UPDATE job_volumes SET is_kept = 1 WHERE {where} AND {IS_STORED}", (key,))  # noqa: S608 - constants
+        sql = f"{PROTECT} WHERE container_id = ? AND job_id IN kept_jobs"
+        db.execute(sql, (each.container_id,))
 
 
 def _keep(db: sqlite3.Connection, _index: int, command: KeepJob) -> None:
@@ -134,10 +126,12 @@ def _keep(db: sqlite3.Connection, _index: int, command: KeepJob) -> None:
         raise Reject(NotFoundError(f"job {command.id} has just been deleted"))
     if command.is_kept:
         db.execute("INSERT OR IGNORE INTO kept_jobs VALUES (?)", (command.id,))
-        _protect(db, "job_id = ?", command.id)
+        cancel(db, "versions to release", command.id)
+        defer(db, "versions to protect", command.id)
     else:
         db.execute("DELETE FROM kept_jobs WHERE job_id = ?", (command.id,))
-        db.execute("UPDATE job_volumes SET is_kept = 0 WHERE job_id = ?", (command.id,))
+        cancel(db, "versions to protect", command.id)
+        defer(db, "versions to release", command.id)
 
 
 DOMAIN = Domain(tables=TABLES, commands={KeepJob: _keep})
@@ -174,6 +168,11 @@ class JobVolumes:
             (job_id, position),
         )
         return [ReadRow._make((*row[:-2], *map(bool, row[-2:]))) for row in rows]
+
+    async def is_being_protected(self, job_id: str) -> bool:
+        """Return whether ``KeepJob`` has yet to reach some of the versions that a job has read."""
+        sql = f"SELECT {is_deferred('versions to protect', '?')}"
+        return bool((await self._reader.rows(sql, (job_id,)))[0][0])
 
     async def kept(self, among: Collection[str] | None = None) -> list[str]:
         """Return the ids of the kept jobs, oldest first."""

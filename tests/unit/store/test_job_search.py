@@ -197,7 +197,7 @@ def test_the_readers_of_a_version_are_counted_once_for_each_job():
     db, dice = state(), random.Random(1)
     for number in range(300):
         row = f"ct-{number}", dice.choice("vw"), dice.choice("jklmn"), dice.choice("ih")
-        db.execute("INSERT INTO job_volumes VALUES (?, ?, ?, ?, 0, '', 1, 0, 0)", row)
+        db.execute("INSERT INTO job_volumes VALUES (?, ?, ?, ?, 0, '', 1, 0, 0, 0)", row)
         if dice.random() < 0.2:
             db.execute("DELETE FROM job_volumes WHERE job_id = ?", (dice.choice("jklmn"),))
         plain = "SELECT volume_id, image_id, count(DISTINCT job_id) FROM job_volumes GROUP BY 1, 2"

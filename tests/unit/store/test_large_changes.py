@@ -23,6 +23,7 @@ from hostd.store.work import call_purges, call_retries, job_expiry, jobs, purged
 from hostd.store.work.job_actions import Cancellations, JobActions
 from hostd.store.work.job_logs import JobLogs
 from hostd.store.work.job_records import JobRecords
+from hostd.store.work.job_volumes import JobVolumes, KeepJob
 from tests.support.counted_state import CountedState
 
 NOW_US = 10**15
@@ -65,6 +66,26 @@ def an_array(state, size):
     state.fill("job_attempts", size, **task, container_id="'ct-' || n", ended_at_us=1, is_settled=1)
     state.fill("job_volumes", size, job_id="'fc-1'", container_id="'ct-' || n")
     state.fill("job_actions", size, **task)
+
+
+def readers(state, size):
+    """Each task of an array has read another version, and every second one is still stored."""
+    create(state, "volume")
+    state.fill("jobs", 1, id="'fc-1'", ended_at_us=1)
+    read = {"volume_id": "'ob-1'", "image_id": "'im-' || n"}
+    state.fill("retired_versions", size, **read, version="n", why_released="iif(n % 2, 'x', '')")
+    state.fill("job_volumes", size, **read, job_id="'fc-1'", container_id="'ct-' || n")
+
+
+def kept_readers(state, size):
+    readers(state, size)
+    state.apply(KEEP)
+    state.finish_deletions()
+    state.most_steps = 0
+
+
+def old_images(state, size):
+    state.fill("images", size, id="'im-' || n", expires_at_us=1)
 
 
 def old_jobs(state, size):
@@ -143,6 +164,7 @@ END = jobs.ReportJobAttempts(at_us=NOW_US, ends=(jobs.AttemptEnd("ct-1", NOW_US,
 SOURCES = job_expiry.ExpireJobSources(
     at_us=NOW_US, searched_at_us=NOW_US, images=("im-1",), versions=(("vo-1", 1),), why=""
 )
+KEEP, UNDO_KEEP = (KeepJob(at_us=NOW_US, id="fc-1", is_kept=each) for each in (True, False))
 OF_QUEUES = "queue_items queue_partitions partition_counts"
 CASES = {
     "clear a dict": (a_dict, CLEAR_DICT, "dict_entries dict_lengths"),
@@ -159,6 +181,9 @@ CASES = {
     "write after a burst": (old_replies, put(b"k"), ""),
     "purge an array": (an_array, PURGE_JOB, "job_tasks job_attempts job_volumes job_actions"),
     "purge the files of an array": (an_array, PURGE_FILES, ""),
+    "keep an array": (readers, KEEP, ""),
+    "undo the keeping of an array": (kept_readers, UNDO_KEEP, ""),
+    "expire an image": (old_images, images.ExpireImages(at_us=NOW_US, images=("im-1",)), ""),
     "expire jobs": (old_jobs, jobs.ExpireJobs(at_us=NOW_US, before_us=NOW_US), ""),
     "expire images of jobs": (old_jobs, SOURCES, ""),
     "end an attempt": (many_versions, END, ""),
@@ -293,6 +318,33 @@ def test_the_files_of_an_array_are_purged_range_by_range():
         first = state.apply(PURGE_FILES.__replace__(first=first))
     assert state.count("job_tasks WHERE files != ''") == 0
     assert state.count("job_actions WHERE code = 'purged'") == LARGE
+
+
+async def test_an_array_is_being_protected_until_all_its_stored_versions_are_kept():
+    state, _ = started(readers, KEEP)
+    assert await JobVolumes(state).is_being_protected("fc-1")
+    state.finish_deletions()
+    assert not await JobVolumes(state).is_being_protected("fc-1")
+    assert state.count("job_volumes WHERE is_kept") == LARGE // 2
+
+
+@pytest.mark.parametrize(
+    ("commands", "kept"), [((UNDO_KEEP, KEEP), LARGE // 2), ((UNDO_KEEP, KEEP, UNDO_KEEP), 0)]
+)
+def test_the_last_command_decides_whether_an_array_is_kept(commands, kept):
+    kept_readers(state := CountedState(), LARGE)
+    for command in commands:
+        state.apply(command)
+    state.finish_deletions()
+    assert state.count("job_volumes WHERE is_kept") == kept
+
+
+async def test_an_image_that_gets_a_name_after_the_search_does_not_expire():
+    old_images(state := CountedState(), 2)
+    found = await images.Images(state).expired(NOW_US, limit=5)
+    state.apply(images.NameImage(at_us=NOW_US, name="wanted", image_id="im-2"))
+    state.apply(images.ExpireImages(at_us=NOW_US, images=tuple(found)))
+    assert await state.rows("SELECT id FROM images") == [("im-2",)]
 
 
 async def test_a_map_stays_failed_until_all_its_inputs_are_back():
