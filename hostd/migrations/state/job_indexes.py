@@ -33,6 +33,29 @@ CREATE TABLE ended_jobs_by_name (
     last_end_us  INTEGER NOT NULL,
     PRIMARY KEY (name, owner, state)
 ) STRICT, WITHOUT ROWID;
+CREATE TABLE ended_job_names (
+    name         TEXT NOT NULL PRIMARY KEY,
+    jobs         INTEGER NOT NULL,
+    last_end_us  INTEGER NOT NULL
+) STRICT, WITHOUT ROWID;
+CREATE INDEX ended_job_names_by_end ON ended_job_names (last_end_us);
+CREATE INDEX ended_names_of_owner ON ended_jobs_by_name (owner, state, jobs, last_end_us);
+CREATE TRIGGER added_group_is_counted AFTER INSERT ON ended_jobs_by_name BEGIN
+    INSERT INTO ended_job_names VALUES (new.name, new.jobs, new.last_end_us)
+    ON CONFLICT DO UPDATE SET jobs = jobs + new.jobs,
+        last_end_us = max(last_end_us, new.last_end_us);
+END;
+CREATE TRIGGER changed_group_is_counted AFTER UPDATE ON ended_jobs_by_name BEGIN
+    UPDATE ended_job_names SET jobs = jobs + new.jobs - old.jobs,
+        last_end_us = (SELECT max(last_end_us) FROM ended_jobs_by_name WHERE name = new.name)
+    WHERE name = new.name;
+END;
+CREATE TRIGGER deleted_group_is_not_counted AFTER DELETE ON ended_jobs_by_name BEGIN
+    DELETE FROM ended_job_names WHERE name = old.name AND jobs = old.jobs;
+    UPDATE ended_job_names SET jobs = jobs - old.jobs,
+        last_end_us = (SELECT max(last_end_us) FROM ended_jobs_by_name WHERE name = old.name)
+    WHERE name = old.name;
+END;
 CREATE INDEX jobs_by_owner_and_state ON jobs (owner, state, ended_at_us) WHERE ended_at_us != 0;
 CREATE INDEX jobs_by_name_owner_and_state ON jobs (name, owner, state, ended_at_us)
     WHERE ended_at_us != 0;

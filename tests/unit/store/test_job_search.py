@@ -13,7 +13,7 @@ from hostd.store.work.job_records import JobRecords
 from hostd.store.work.job_search import JobSearch
 from tests.support.counted_reads import Counting, state
 
-NAMES, OWNERS = ("train", "Train-2", "eval"), ("ada", "bob", "")
+NAMES, OWNERS = ("train", "Train-2", "eval", "Übung [1]", "50%_a\\b"), ("ada", "bob", "")
 ENDS = ("succeeded", "failed", "cancelled")
 INSERT = """INSERT INTO jobs VALUES (NULL, :id, :name, :owner, 'main', :submitted,
 '{"image_id": "im-1"}', '{}', '[]', '', :state, 0, 0, 1, 0, 0, 0, :ended, '', NULL, NULL, :counts)"""
@@ -63,7 +63,7 @@ def search(reader, owner=None, name=None, text="", state="", limit=5):
 def test_a_search_gives_the_latest_jobs_and_their_total(db):
     ended = [row for row in everything(db) if row.status.ended_at_us]
     ended.sort(key=lambda row: (-row.status.ended_at_us, -row.number))
-    texts = ("", "TRAIN", "n-", "bo", "nowhere")
+    texts = ("", "TRAIN", "n-", "bo", "a", "b", "nowhere", "üB", "ÜBUNG [1]", "ü*", "%", "_", "\\")
     for wanted in product((None, "ada", ""), (None, "eval"), texts, ("", "failed"), (0, 3, 500)):
         owner, name, text, end, limit = wanted
         expected = [
@@ -72,7 +72,7 @@ def test_a_search_gives_the_latest_jobs_and_their_total(db):
             if owner in (None, row.owner)
             and name in (None, row.name)
             and end in ("", row.status.state)
-            and text.lower() in f"{row.name} {row.owner}".lower()
+            and any(text.lower() in each.lower() for each in (row.name, row.owner))
         ]
         assert search(Counting(db, every=10_000), *wanted) == (expected[:limit], len(expected)), (
             wanted
@@ -86,6 +86,23 @@ def test_a_job_is_found_by_a_piece_of_its_id():
     for text in (f"fc-{123456:026}", "FC-0000", "012345"):
         assert search(Counting(db, every=10_000), text=text) == ([1], 1)
     assert search(Counting(db, every=10_000), text="012345", owner="bob") == ([], 0)
+
+
+def test_the_summary_of_names_is_right(db):
+    plain = "SELECT name, count(*), max(ended_at_us) FROM jobs WHERE ended_at_us GROUP BY name"
+    assert sorted(db.execute("SELECT * FROM ended_job_names")) == sorted(db.execute(plain))
+
+
+@pytest.mark.parametrize("text", ["nowhere", "run", "ada"])
+def test_a_text_is_compared_with_a_name_once_however_many_people_use_it(text):
+    steps = []
+    for people in (1, 10):
+        db = state()
+        for number, (name, person) in enumerate(product(range(300), range(people)), 1):
+            add(db, number, f"run-{name}", f"ada{person}", "failed", number, number + 1)
+        search(reader := Counting(db), text=text)
+        steps.append(reader.steps)
+    assert steps[1] < 2 * steps[0]
 
 
 def test_the_counts_of_all_jobs_are_right(db):
