@@ -38,6 +38,8 @@ SEARCHES = (
     "/jobs?all=1&text=nowhere",
     "/jobs?all=1&text=tr",
     "/jobs?all=1&text=zq",
+    "/jobs?all=1&text=bob",
+    "/jobs?all=1&text=a",
     "/jobs?state=failed",
     "/jobs?state=failed&mine=1&text=train",
     "/calls?state=failed",
@@ -50,6 +52,8 @@ SEARCHES = (
     "/work?all=1&text=nowhere",
     "/events?text=nowhere",
     "/objects?kind=volume",
+    "/objects?kind=volume&limit=2",
+    "/images?limit=2",
     "/cluster/check?fresh=1",
 )
 COMMANDS = (

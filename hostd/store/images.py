@@ -32,6 +32,7 @@ CREATE TABLE images (
     expires_at_us  INTEGER NOT NULL,   -- of a snapshot with a time to live; else NEVER_US
     created_at_us  INTEGER NOT NULL    -- when it was first recorded
 ) STRICT;
+CREATE INDEX images_by_time ON images (created_at_us DESC, id);
 
 CREATE TABLE image_names (
     name      TEXT PRIMARY KEY,        -- everybody's, as that of a pulled image; it can move
@@ -277,6 +278,8 @@ PREFIX_CHARS_MIN = 4
 """Characters after ``im-`` that a shortened id must have."""
 LATEST = ":latest"
 
+ImageKey = tuple[int, str]
+"""The time of an image's creation and its id, by which lists are ordered."""
 _IMAGES = """
 SELECT id, index_digest, index_bytes, entries, size_bytes, blobs, python, config, history,
        created_at_us,
@@ -362,6 +365,13 @@ class Images:
     async def expired(self, now_us: int, *, limit: int) -> list[ImageId]:
         """Return some of the images that ``ExpireImages`` would forget."""
         return [row[0] for row in await self._reader.rows(_EXPIRED + "LIMIT ?2", (now_us, limit))]
+
+    async def page(self, after: ImageKey | None, limit: int) -> list[ImageRow]:
+        """Return the images that follow a key, newest first."""
+        where = "created_at_us <= ?1 AND (created_at_us < ?1 OR id > ?2)"
+        sql = f"{_IMAGES} WHERE {where} ORDER BY created_at_us DESC, id LIMIT ?3"
+        rows = await self._reader.rows(sql, (*(after or (2**63 - 1, "")), limit))
+        return [_image_row(row) for row in rows]
 
     async def layer(self, key: str) -> ImageId | None:
         """The image that a build step with this cache key made."""

@@ -212,6 +212,8 @@ DOMAIN = Domain(
 
 # --- queries --------------------------------------------------------------------------------------
 
+ObjectKey = tuple[str, str, str]
+"""The environment, the name and the id of an object, by which lists are ordered."""
 _SELECT = """
 SELECT id, kind, environment, name, expires_at_us, created_at_us, owner,
 coalesce((SELECT owner FROM owners WHERE subject = o.id), ''),
@@ -262,6 +264,20 @@ class Objects:
         """All objects of a kind, ephemeral ones as well, by name."""
         where = "WHERE kind = ?1 AND (?2 IS NULL OR environment = ?2) ORDER BY environment, name"
         return list(map(_row, await self._reader.rows(_SELECT + where, (kind, environment))))
+
+    async def page(
+        self, kind: ObjectKind, environment: str | None, after: ObjectKey | None, limit: int
+    ) -> list[ObjectRow]:
+        """Return the objects of a kind that follow a key, in the order of their keys."""
+        where = "(environment, name, id) > (?2, ?3, ?4)"
+        if environment is not None:
+            where = "environment = ?2 AND (name, id) > (?3, ?4)"
+        first, name, ident = after or ("", "", "")
+        rows = await self._reader.rows(
+            f"{_SELECT} WHERE kind = ?1 AND {where} ORDER BY environment, name, id LIMIT ?5",
+            (kind, first if environment is None else environment, name, ident, limit),
+        )
+        return list(map(_row, rows))
 
     async def has_expired(self, now_us: int) -> bool:
         """Whether ``DropExpiredObjects`` would delete something."""

@@ -21,12 +21,13 @@ from hostd.api.auth.ownership import is_exempt, may_access
 from hostd.api.auth.sandbox_border import image_user
 from hostd.api.file_stream import send_stream
 from hostd.api.forwarding import outlast_lead
+from hostd.api.pages import PAGE_QUERY, read_page
 from hostd.api.route import LINES, body_of, reply_list, route
 from hostd.api.routes.builds import follow
 from hostd.api.upload_relay import UploadRelay
 from hostd.build import Builder
 from hostd.build.overlap import IMAGES_MAX, overlap
-from hostd.build.ownership import find_image
+from hostd.build.ownership import find_image, thing_of
 from hostd.control.images.build_targets import BuildTargets
 from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.images.image_names import ImageNames
@@ -39,6 +40,7 @@ from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
 from hostd.model.disk import PruneReply, PruneRequest
 from hostd.store import Store
 from hostd.store.access.rule import grants_of
+from hostd.store.images import ImageKey, ImageRow
 
 NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
 
@@ -52,9 +54,11 @@ def _is_files(request: web.Request) -> bool:
 
 
 async def _with_owners(
-    store: Store, request: web.Request, names: ImageNames, infos: list[ImageInfo]
+    store: Store, request: web.Request, infos: list[ImageInfo]
 ) -> list[ImageInfo]:
-    users = await store.image_owners.users()
+    ids = [each.id for each in infos]
+    names = await ImageNames.read(store, owner_of(request), ids)
+    users = await store.image_owners.users(ids)
     return [
         replace(
             each,
@@ -67,16 +71,25 @@ async def _with_owners(
     ]
 
 
-@route("GET /images", public=True)
-async def list_images(
-    store: Store, image_store: ImageStore, request: web.Request
-) -> list[ImageInfo]:
+@route("GET /images", public=True, reply=ImageInfo, many=True, query=PAGE_QUERY)
+async def list_images(store: Store, image_store: ImageStore, request: web.Request) -> web.Response:
     """List the images that the caller may use."""
-    rows = await store.images.all()
-    names = await image_names_for(request)
-    rows = [row for row in rows if may_access(request, names.thing(row.id), "read")]
+
+    async def visible(rows: list[ImageRow]) -> list[ImageRow]:
+        makers = await store.image_owners.makers([row.id for row in rows])
+        things = {row.id: thing_of(row.id, makers.get(row.id, ())) for row in rows}
+        return [row for row in rows if may_access(request, things[row.id], "read")]
+
+    rows, cursor = await read_page(
+        request,
+        store.images.page,
+        visible,
+        key_of=lambda row: (row.created_at_us, row.id),
+        key_type=ImageKey,
+    )
     infos = await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
-    return await as_visible(request, image_store, await _with_owners(store, request, names, infos))
+    infos = await _with_owners(store, request, infos)
+    return reply_list(await as_visible(request, image_store, infos), cursor)
 
 
 @route("GET /images/{ref}", public=True, containers=image_user)
@@ -87,7 +100,7 @@ async def show_image(
     row = await requested_image(store, request, ref)
     info = await asyncio.to_thread(image_info, row, image_store)
     info = replace(info, architecture=await builder.image_architectures.of(row.id))
-    infos = await _with_owners(store, request, await image_names_for(request), [info])
+    infos = await _with_owners(store, request, [info])
     return (await as_visible(request, image_store, infos))[0]
 
 
@@ -163,7 +176,7 @@ async def import_image(
             pieces, name=name, is_files=is_files, owner=owner, architecture=preferred
         )
         infos = [image_info(await image_row(store, image)) for image in images]
-        return reply_list(await _with_owners(store, request, await image_names_for(request), infos))
+        return reply_list(await _with_owners(store, request, infos))
 
     outlast_lead(lifecycle, request)
     return await relay.answer(request, unpack, size=None)  # The archive may be compressed.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import get_args
 
 from aiohttp import web
@@ -14,7 +15,8 @@ from hostd.api.auth.names import note_owner, warn_of_shared_namesake
 from hostd.api.auth.ownership import access_to, check_use, given_objects, may_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.links.grace import grace_of
-from hostd.api.route import route
+from hostd.api.pages import PAGE_QUERY, read_page
+from hostd.api.route import reply_list, route
 from hostd.api.routes.events import note_change
 from hostd.control.access import things
 from hostd.control.objects.objects import PREFIXES, Objects, object_info, required
@@ -22,6 +24,7 @@ from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
 from hostd.store import ObjectRow, Store
 from hostd.store.files import served_weights
+from hostd.store.objects import ObjectKey
 from hostd.store.pipelines.pipeline_jobs import INPUT_PREFIX
 
 OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of this environment"))
@@ -64,17 +67,35 @@ async def create_object(
     return _info(store, request, row)
 
 
-@route("GET /objects", public=True, query=OF_KIND, containers=unguarded, state_only=True)
-async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
+@route(
+    "GET /objects",
+    public=True,
+    reply=ObjectInfo,
+    many=True,
+    query=(*OF_KIND, *PAGE_QUERY),
+    containers=unguarded,
+    state_only=True,
+)
+async def list_objects(store: Store, request: web.Request) -> web.Response:
     """List the objects of a kind that the caller may read."""
     kind = request.query.get("kind", "")
     if kind not in PREFIXES:
         raise InvalidError(f"kind is {kind[:40]!r}, expected {', '.join(get_args(ObjectKind))}")
     environment = check_environment(request, request.query.get("environment"))
-    rows = await store.objects.all(kind, environment)
-    rows = [row for row in rows if not row.name.startswith(INPUT_PREFIX)]
-    rows = [row for row in rows if row.owner_name != served_weights.OWNER]
-    return [_info(store, request, row) for row in rows if may_use(request, row)]
+
+    async def visible(rows: list[ObjectRow]) -> list[ObjectRow]:
+        rows = [row for row in rows if not row.name.startswith(INPUT_PREFIX)]
+        rows = [row for row in rows if row.owner_name != served_weights.OWNER]
+        return [row for row in rows if may_use(request, row)]
+
+    rows, cursor = await read_page(
+        request,
+        partial(store.objects.page, kind, environment),
+        visible,
+        key_of=lambda row: (row.environment, row.name, row.id),
+        key_type=ObjectKey,
+    )
+    return reply_list([_info(store, request, row) for row in rows], cursor)
 
 
 @route(

@@ -34,10 +34,17 @@ class ImageNames:
         self._meant = {each.name: each for each in reversed((*own, *common, *shared))}
 
     @classmethod
-    async def read(cls, store: Store, who: str, *, with_makers: bool = True) -> ImageNames:
-        """Read them from the state. A build need not wait for the makers."""
-        makers = await store.image_owners.makers() if with_makers else {}
-        return cls(store, who, await store.image_owners.names(), makers)
+    async def read(
+        cls,
+        store: Store,
+        who: str,
+        images: Sequence[str] | None = None,
+        *,
+        with_makers: bool = True,
+    ) -> ImageNames:
+        """Read those of some images, or of all. A build need not wait for the makers."""
+        makers = await store.image_owners.makers(images) if with_makers else {}
+        return cls(store, who, await store.image_owners.names(images), makers)
 
     def thing(self, image: str) -> Thing:
         """Describe an image for the rule of access."""

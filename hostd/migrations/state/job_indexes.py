@@ -1,4 +1,4 @@
-"""Adds the summaries and indexes by which ended jobs are listed and searched."""
+"""Adds the summaries and indexes by which ended jobs and images are listed and searched."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ DROP INDEX jobs_ended;
 DROP INDEX jobs_by_state;
 DROP INDEX jobs_by_owner;
 CREATE INDEX jobs_by_owner ON jobs (owner);
+CREATE INDEX images_by_time ON images (created_at_us DESC, id);
 CREATE INDEX job_attempts_lost ON job_attempts (host_id) WHERE outcome = 'lost';
 CREATE INDEX jobs_by_duration ON jobs (length(ended_at_us - submitted_at_us), ended_at_us)
     WHERE ended_at_us != 0;

@@ -6,7 +6,9 @@ registries that ask for no credentials, or from work without an owner.
 
 from __future__ import annotations
 
+import json
 import sqlite3
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from hostd.errors import NotFoundError
@@ -93,9 +95,13 @@ DOMAIN = Domain(
     commands={OwnImage: _own, NameOwnImage: _name, DisownImage: _disown},
 )
 
+_AMONG = "image_id IN (SELECT value FROM json_each(?1))"
+_NAMES_OF_SOME = f"""
+SELECT name FROM own_image_names WHERE {_AMONG} UNION SELECT name FROM image_names WHERE {_AMONG}
+"""  # noqa: S608
 _USERS = """
 SELECT image_id, substr(key, length('used-' || image_id || '-') + 1) FROM layers
-    WHERE key GLOB 'used-*'
+    WHERE image_id IN (SELECT value FROM json_each(?)) AND +key GLOB 'used-*'
 UNION SELECT json_extract(CAST(terms AS TEXT), '$.image_id'), owner FROM jobs
     WHERE ended_at_us = 0 OR id IN kept_jobs
 UNION SELECT json_extract(request, '$.image_id'), owner FROM workspaces WHERE NOT deleted_at_us
@@ -118,24 +124,30 @@ class ImageOwners:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def makers(self, image_id: str = "") -> dict[str, list[str]]:
-        """Return the makers of one image or of each, in order."""
-        where = "image_id = ?" if image_id else "? = ''"
+    async def makers(self, image_ids: Sequence[str] | None = None) -> dict[str, list[str]]:
+        """Return the makers of these images or of each, in order."""
+        where = "?1 = 'null'" if image_ids is None else _AMONG
         sql = f"SELECT image_id, owner FROM image_owners WHERE {where} ORDER BY at_us"  # noqa: S608
         found: dict[str, list[str]] = {}
-        for image, owner in await self._reader.rows(sql, (image_id,)):
+        for image, owner in await self._reader.rows(sql, (json.dumps(image_ids),)):
             found.setdefault(image, []).append(owner)
         return found
 
     async def makers_of(self, image_id: str) -> list[str]:
         """Return the makers of an image, in order."""
-        return (await self.makers(image_id)).get(image_id, [])
+        return (await self.makers([image_id])).get(image_id, [])
 
-    async def names(self) -> list[ImageName]:
-        """Return all names of images, with the latest first."""
+    async def names(self, image_ids: Sequence[str] | None = None) -> list[ImageName]:
+        """Return the names of these images or of each, with the latest first.
+
+        Where another image has such a name too, that is included, since it may be the one meant.
+        """
+        where = "?1 = 'null'" if image_ids is None else f"name IN ({_NAMES_OF_SOME})"
         rows = await self._reader.rows(
-            "SELECT name, owner, image_id, at_us FROM own_image_names"
-            " UNION ALL SELECT name, '', image_id, at_us FROM image_names ORDER BY at_us DESC"
+            f"SELECT name, owner, image_id, at_us FROM own_image_names WHERE {where}"  # noqa: S608
+            f" UNION ALL SELECT name, '', image_id, at_us FROM image_names WHERE {where}"
+            " ORDER BY at_us DESC",
+            (json.dumps(image_ids),),
         )
         return [ImageName(*row[:3]) for row in rows]
 
@@ -148,10 +160,10 @@ class ImageOwners:
         )
         return [ImageName(*row) for row in rows]
 
-    async def users(self) -> dict[str, list[str]]:
-        """Return who has built or run each image, or has it in a workspace or in a job."""
+    async def users(self, image_ids: Sequence[str]) -> dict[str, list[str]]:
+        """Return who has built or run these images, or has them in a workspace or in a job."""
         found: dict[str, list[str]] = {}
-        for image, user in await self._reader.rows(_USERS):
+        for image, user in await self._reader.rows(_USERS, (json.dumps(image_ids),)):
             if user:
                 found.setdefault(image, []).append(user)
         return found
