@@ -123,9 +123,9 @@ class AppKind(KeepsNoFiles):
         return deployed or own or shared or apps
 
     async def candidates(self, query: WorkQuery) -> list[WorkInfo]:
-        apps = self.dispatcher.apps()
-        if query.with_ended:
-            apps = await self.apps.list_all()
+        if self.kind == "model" and not self.models.all():
+            return []
+        apps = await self.apps.list_all() if query.with_ended else self.dispatcher.apps()
         return [each for each in self._infos(apps) if each.kind == self.kind]
 
     async def explain(self, work: WorkInfo) -> Explanation:
