@@ -11,6 +11,7 @@ import os
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -85,7 +86,9 @@ class Saver:
     async def _pass(self, copy: Path) -> tuple[int, Contents, set[str]]:
         """Copy the state and save what it names: the time, the content, and what is missing."""
         at_us = self._clock.wall_us()
-        await asyncio.to_thread(snapshot.copy_state, state_path(self._data_dir), copy)
+        await snapshot.until_cancelled(
+            partial(snapshot.copy_state, state_path(self._data_dir), copy)
+        )
         return at_us, *await self._save_content(copy)
 
     async def _save(self, key: PassphraseKey) -> BackupSummary:
@@ -99,7 +102,7 @@ class Saver:
                 break
             before = missing
             at_us, contents, missing = await self._pass(copy)
-        await asyncio.to_thread(recovery.verify, copy)
+        await snapshot.until_cancelled(partial(recovery.verify, copy))
         state = []
         with copy.open("rb") as file:
             while piece := await asyncio.to_thread(file.read, STATE_PIECE_BYTES):

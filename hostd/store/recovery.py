@@ -12,6 +12,7 @@ import contextlib
 import os
 import shutil
 import sqlite3
+import threading
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from hostd.store.disk import Disk, chain_of
 from hostd.store.location import state_path
 from hostd.store.raft import Kind, Membership
 
+STEPS_BETWEEN_CHECKS = 100_000
 STAGED = "to-restore"
 """Ending of a backup, beside the state, that takes its place at the next start."""
 SLOWEST_BYTES_S = 1_000_000
@@ -99,18 +101,23 @@ def recover(path: Path) -> Survivor:
     return survey(path)
 
 
-def verify(copy: Path) -> snapshot.StateCopy:
+def verify(copy: Path, cancelled: threading.Event | None = None) -> snapshot.StateCopy:
     """Check a backup from its first to its last page.
 
     Raises:
         InternalError: it is damaged.
         VersionMismatchError: a newer hostd made it.
+        InterruptedError: ``cancelled`` was set.
     """
     found = snapshot.inspect(copy)
     with contextlib.closing(sqlite3.connect(f"file:{copy}?mode=ro", uri=True)) as db:
+        if cancelled is not None:
+            db.set_progress_handler(cancelled.is_set, STEPS_BETWEEN_CHECKS)
         try:
             (result,) = db.execute("PRAGMA integrity_check(1)").fetchone()
         except sqlite3.DatabaseError as error:
+            if error.sqlite_errorcode == sqlite3.SQLITE_INTERRUPT:
+                raise InterruptedError("the check of the copy was cancelled") from error
             raise InternalError(f"{copy.name} is damaged: {error}") from error
     if result != "ok":
         raise InternalError(f"{copy.name} is damaged: {result}")

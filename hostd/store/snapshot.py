@@ -6,8 +6,12 @@ vote. It is made on a connection of its own, so the store goes on meanwhile.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import os
 import sqlite3
+import threading
+from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import quote
 
@@ -19,6 +23,9 @@ from hostd.store.raft import Membership
 
 LOG_ROWS = 1_000
 """They let the new member answer others that are a little behind."""
+PAGES_BETWEEN_SYNCS = 2_048
+"""That is 8 MiB. A commit's sync waits behind whatever the disk is writing, so a copy never leaves
+more than this to be written at once."""
 
 
 class StateCopy(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,22 +39,47 @@ class StateCopy(msgspec.Struct, frozen=True, kw_only=True):
     membership_index: int
 
 
-def copy_state(source: Path, target: Path) -> StateCopy:
+async def until_cancelled[T](work: Callable[[threading.Event], T]) -> T:
+    """Do long work in a thread, and set its event when the caller is cancelled.
+
+    The daemon waits for its threads before it exits, and a large state can take minutes.
+    """
+    cancelled = threading.Event()
+    try:
+        return await asyncio.to_thread(work, cancelled)
+    finally:
+        cancelled.set()
+
+
+def copy_state(source: Path, target: Path, cancelled: threading.Event | None = None) -> StateCopy:
     """Copy the state of an open store; ``target`` is replaced.
 
     Raises:
         StorageFullError: there is no space for it.
+        InterruptedError: ``cancelled`` was set.
     """
     target.unlink(missing_ok=True)
     uri = f"file:{quote(str(source))}?mode=ro"
     with (
         contextlib.closing(sqlite3.connect(uri, uri=True)) as live,
         contextlib.closing(sqlite3.connect(target, isolation_level=None)) as copy,
+        target.open("rb") as file,
     ):
         target.chmod(0o600)
+
+        def after_step(_status: int, pages_left: int, _pages: int) -> None:
+            if cancelled is not None and cancelled.is_set():
+                raise InterruptedError("the copy of the state was cancelled")
+            if pages_left:
+                os.fdatasync(file.fileno())
+
         try:
             copy.execute("PRAGMA synchronous = OFF")  # Whoever keeps it syncs it.
-            live.backup(copy)  # All pages in one step: one moment of the state.
+            # In one transaction all steps see one moment, and no commit makes the copy start again.
+            live.execute("BEGIN")
+            live.execute("SELECT applied FROM meta").fetchall()
+            live.backup(copy, pages=PAGES_BETWEEN_SYNCS, progress=after_step)
+            live.rollback()
             copy.execute("PRAGMA journal_mode = DELETE").fetchall()
             copy.execute("BEGIN")
             (applied,) = copy.execute("SELECT applied FROM meta").fetchone()
@@ -59,7 +91,9 @@ def copy_state(source: Path, target: Path) -> StateCopy:
                 copy.execute("DELETE FROM log WHERE log_index < ?", (first,))
             copy.execute("UPDATE meta SET identity = '', vote = ''")
             copy.execute("COMMIT")
-        except sqlite3.OperationalError as error:
+        except InterruptedError:
+            raise
+        except (sqlite3.OperationalError, OSError) as error:
             raise StorageFullError(f"the state cannot be copied to {target}: {error}") from error
     return inspect(target)
 

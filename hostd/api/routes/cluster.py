@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 from aiohttp import web
@@ -246,7 +247,8 @@ async def show_setting_effect(
 async def create_backup(config: Config, request: web.Request) -> web.StreamResponse:
     """A copy of the state."""
     async with _scratch(config, "backup") as path:
-        await asyncio.to_thread(snapshot.copy_state, state_path(config.data_dir), path)
+        copy = partial(snapshot.copy_state, state_path(config.data_dir), path)
+        await snapshot.until_cancelled(copy)
         response = web.StreamResponse(headers={"Cache-Control": "no-store"})
         response.content_type = "application/vnd.sqlite3"
         response.content_length = path.stat().st_size
@@ -319,7 +321,7 @@ async def _received(config: Config, request: web.Request) -> AsyncIterator[tuple
                 await asyncio.to_thread(file.write, chunk)
         path.chmod(0o600)
         try:
-            found = await asyncio.to_thread(recovery.verify, path)
+            found = await snapshot.until_cancelled(partial(recovery.verify, path))
         except InternalError as error:
             raise InvalidError(
                 "the file is no backup of hostd, or it is damaged",

@@ -251,7 +251,7 @@ def test_a_backup_names_a_running_workspace_that_it_could_not_save(idle_site, mo
 
 def test_a_backup_does_not_count_if_its_destination_is_taken_meanwhile(idle_site, monkeypatch):
     with later_epoch(idle_site, "restored", is_restored=True) as restored:
-        monkeypatch.setattr(recovery, "verify", lambda _: change_plan(restored))
+        monkeypatch.setattr(recovery, "verify", lambda *_: change_plan(restored))
         assert "backup resume" in problem_of_a_backup(idle_site.host)
     assert not list(idle_site.place.glob("backups/*"))
 

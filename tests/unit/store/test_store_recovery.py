@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import threading
 from pathlib import Path
 
 import pytest
@@ -93,3 +96,48 @@ async def test_survivor_of_a_lost_majority_goes_on_alone(tmp_path: Path) -> None
 def test_nothing_is_recovered_where_nothing_is(tmp_path: Path) -> None:
     with pytest.raises(NotFoundError):
         recovery.recover(tmp_path / "state.db")
+
+
+async def test_a_copy_in_steps_has_one_moment_while_commits_go_on(tmp_path, monkeypatch):
+    path, backup = tmp_path / "state.db", tmp_path / "backup"
+    store, loop, written = await opened(path), asyncio.get_running_loop(), []
+    applied = store.statistics().applied
+
+    def commit_instead(_fd):
+        written.append(f"during-{len(written)}")
+        assert len(written) < 100, "the copy starts again after each commit"
+        asyncio.run_coroutine_threadsafe(write(store, written[-1]), loop).result()
+
+    monkeypatch.setattr(snapshot, "PAGES_BETWEEN_SYNCS", 50)
+    monkeypatch.setattr(os, "fdatasync", commit_instead)
+    await asyncio.to_thread(snapshot.copy_state, path, backup)
+    await store.close()
+    assert len(written) > 1
+    assert recovery.verify(backup).index == applied
+
+
+async def test_a_copy_and_its_check_end_when_they_are_cancelled(tmp_path, monkeypatch):
+    path, backup, cancelled = tmp_path / "state.db", tmp_path / "backup", threading.Event()
+    store = await opened(path)
+    snapshot.copy_state(path, backup)
+    cancelled.set()
+    monkeypatch.setattr(recovery, "STEPS_BETWEEN_CHECKS", 10)
+    with pytest.raises(InterruptedError):
+        recovery.verify(backup, cancelled)
+    with pytest.raises(InterruptedError):
+        snapshot.copy_state(path, backup, cancelled)
+    await store.close()
+
+
+async def test_a_thread_learns_that_its_caller_is_cancelled():
+    loop, events = asyncio.get_running_loop(), asyncio.Queue()
+
+    def work(cancelled):
+        loop.call_soon_threadsafe(events.put_nowait, cancelled)
+        cancelled.wait(60)
+
+    caller = loop.create_task(snapshot.until_cancelled(work))
+    event = await events.get()
+    caller.cancel()
+    await asyncio.wait([caller])
+    assert event.is_set()
