@@ -28,11 +28,14 @@ from hostd.build.downloads import follow
 from hostd.build.http import HTTPClient
 from hostd.build.lines import problem
 from hostd.build.site import CA_FILE, Site
-from hostd.build.unpacking import unpack_stream
+from hostd.build.unpacking import ListingBudget, unpack_stream
 from hostd.errors import Error, InvalidError, RegistryError
 from hostd.fs import CAS, Tree, ingest_directory
+from hostd.fs.saving.memory_account import DIRECTORY_BYTES, NAME_BYTES
 from hostd.ids import new_id
 from hostd.memory import PIECE_BYTES
+from hostd.pool import budget
+from hostd.shared.limits import IMAGE_LISTING_BYTES_MAX, IMAGE_NAMES_MAX
 
 FETCH_TIMEOUT_S = 900.0
 """Of one repository; the largest ones take minutes."""
@@ -124,13 +127,25 @@ class Repositories:
             assert stream is not None
             try:
                 pieces = iter(lambda: stream.read(PIECE_BYTES), b"")
-                tree = unpack_stream(Pieces(pieces), self._cas).tree
+                tree = unpack_stream(Pieces(pieces), self._cas, budget=_listing_budget()).tree
             except BaseException:
                 process.kill()
                 raise
         if process.returncode != 0:
             raise InvalidError(f"git could not read {wanted}")
         return tree
+
+
+def _listing_budget() -> ListingBudget:
+    """Return the limits of an import, or lower ones if the daemon lacks the memory for those.
+
+    A repository of a few kilobytes can name one directory millions of times.
+    """
+    memory_bytes = budget.task_bytes_max()
+    return ListingBudget(
+        names_max=min(IMAGE_NAMES_MAX, memory_bytes // (NAME_BYTES + DIRECTORY_BYTES)),
+        bytes_max=min(IMAGE_LISTING_BYTES_MAX, memory_bytes // 4),
+    )
 
 
 class _Git:

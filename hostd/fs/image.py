@@ -58,6 +58,7 @@ from hostd.fs.versions.view import View
 from hostd.idle.caches import ExpiringCache
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
+from hostd.pool import budget
 from hostd.pool.processes import POOL
 from hostd.pool.tasks import Lane
 
@@ -68,6 +69,8 @@ LARGE_IMAGE_BYTES, LARGE_MANIFESTS_MAX = 16 << 30, 8
 """The manifest of a larger image has many chunk hashes, so only a few such stay in memory."""
 READERS_MAX: Final = 32
 """Open indexes; each is a mapping of some MiB and the directories that were looked into."""
+NODE_BYTES: Final = 500
+"""The memory of one name in a tree, besides the content that it has in the index."""
 TREE_ENTRIES_MAX: Final = 100_000
 """Of whole trees kept in memory for the next build step, about 1.3 KiB each (measured); the last
 one stays even if it is larger."""
@@ -453,7 +456,11 @@ class ImageStore:
             os.close(source)
 
     def tree(self, name: ImageId) -> Tree:
-        """The whole tree of an image; the caller must not change it."""
+        """The whole tree of an image; the caller must not change it.
+
+        Raises:
+            InvalidError: it has too many files for this host's memory.
+        """
         manifest = self._mountable(name)
         with self._lock:
             if (cached := self._trees.get(manifest.index)) is not None:
@@ -461,6 +468,12 @@ class ImageStore:
         if cached is not None:
             tree = cached.tree
         else:
+            if manifest.entries * NODE_BYTES + manifest.index_bytes > budget.task_bytes_max():
+                raise InvalidError(
+                    f"this step works on all {manifest.entries:,} files of {name}, which needs more"
+                    f" memory than the limit of {budget.task_bytes_max() >> 20:,} MiB",
+                    hint="pack small files into archives, or use a host with more memory",
+                )
             base = self.base_of(name)
             tree = self.open_index(base).to_tree()
             self._remember_tree(manifest.index, tree, self.manifest(base).entries)

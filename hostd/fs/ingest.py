@@ -35,6 +35,7 @@ from hostd.fs.saving.file_reader import (
     kept_xattrs,
     special_node,
 )
+from hostd.fs.saving.memory_account import MemoryAccount
 from hostd.fs.saving.overlay import METACOPY, LowerLayers, Origin
 from hostd.fs.saving.small_files import O_FILE
 from hostd.fs.saving.stat_cache import UNKNOWN, Listing
@@ -57,7 +58,7 @@ def ingest_directory(path: Path, cas: CAS, *, move: bool = False, sync: bool = T
     Raises:
         StorageFullError: no space is left.
         ConflictError: a file changed meanwhile.
-        InvalidError: directories nest too deep.
+        InvalidError: directories nest too deep, or there are too many files.
     """
     with Batch(cas, move=move, sync=sync) as batch:
         return Tree(Ingester(path, batch).run())
@@ -87,7 +88,7 @@ def apply_upper(
     Raises:
         StorageFullError: no space is left.
         ConflictError: a file changed meanwhile: something still runs in the container.
-        InvalidError: directories nest too deep.
+        InvalidError: directories nest too deep, or there are too many files.
     """
     with Batch(cas, move=move, sync=sync) as batch:
         lower = LowerLayers(lambda: [parent])
@@ -133,6 +134,7 @@ class Ingester:
             is_upper=self._is_upper,
             watch=None,
             count_names=lambda _: None,
+            memory=MemoryAccount(),
             device=os.lstat(self._top).st_dev,
         )
         changes = walk.run(self._top, None)
@@ -237,6 +239,7 @@ class _WholeWalk(Walk):
     ) -> None:
         for name in [name for name, kind in kinds.items() if kind == stat.S_IFREG]:
             children[name] = self.regular(directory, name)
+            self.memory.add_node(children[name])
             del kinds[name]
 
     def _node(

@@ -22,15 +22,25 @@ REST_FACTOR = 20
 """The pause is so many times as long as the last look: large trees cost 5 % of a core."""
 BLOCK_BYTES = 512
 """The unit of ``st_blocks`` (stat(2))."""
+REMEMBERED_BYTES_MIN = 1 << 20
+"""A file so large counts once even if it is moved during the walk. Smaller ones take no memory."""
 
 
 def used_bytes(top: Path, each_bytes_min: int = 0, linked: Collection[int] = ()) -> int:
     """Disk space below a directory that changes meanwhile, hard links counted once; blocking."""
-    blocks: dict[int, int] = {}
-    for status in _statuses(top):
-        if status.st_nlink == 1 or status.st_ino not in linked:
-            blocks[status.st_ino] = status.st_blocks
-    return sum(max(each * BLOCK_BYTES, each_bytes_min) for each in blocks.values())
+    small_bytes, by_inode = 0, dict[int, int]()
+    for _, entry in entries_below(top):
+        try:
+            status = entry.stat(follow_symlinks=False)
+        except OSError:
+            continue
+        size_bytes = max(status.st_blocks * BLOCK_BYTES, each_bytes_min)
+        is_link = status.st_nlink > 1 and not entry.is_dir(follow_symlinks=False)
+        if not is_link and size_bytes < REMEMBERED_BYTES_MIN:
+            small_bytes += size_bytes
+        elif not (is_link and status.st_ino in linked):
+            by_inode[status.st_ino] = size_bytes
+    return small_bytes + sum(by_inode.values())
 
 
 class _Level(NamedTuple):
@@ -42,8 +52,8 @@ class _Level(NamedTuple):
     """Its subdirectories that have not been read yet."""
 
 
-def _statuses(top: Path) -> Iterator[os.stat_result]:
-    """Yield the status of everything below a directory.
+def entries_below(top: Path) -> Iterator[tuple[int, os.DirEntry[str]]]:
+    """Yield every entry below a directory, with a descriptor of the directory that has it.
 
     A container can nest directories beyond the length of any path, and beyond the number of
     descriptors that a process may have. So the walk moves one descriptor down and up.
@@ -59,8 +69,7 @@ def _statuses(top: Path) -> Iterator[os.stat_result]:
             way.append(level := _Level(name, os.fstat(fd).st_ino, []))
             with contextlib.suppress(OSError), os.scandir(fd) as entries:
                 for entry in entries:
-                    with contextlib.suppress(FileNotFoundError):
-                        yield entry.stat(follow_symlinks=False)
+                    yield fd, entry
                     if entry.is_dir(follow_symlinks=False):
                         level.waiting.append(entry.name)
             name = _enter_next(fd, way)

@@ -22,6 +22,7 @@ from hostd.fs.saving.batch_room import BatchRoom
 from hostd.fs.saving.file_reader import FileReader, Found, has_content
 from hostd.fs.saving.layer_watch import LayerWatch, Named, name_in
 from hostd.fs.saving.linking import Linker
+from hostd.fs.saving.memory_account import MemoryAccount
 from hostd.fs.saving.overlay import LowerLayers
 from hostd.fs.saving.pooled_reading import PooledReading
 from hostd.fs.saving.shedding import spare_dropped
@@ -89,6 +90,7 @@ class ChangeReader:
         self._open_paths: Collection[bytes] = ()
         self._cache_changes: Listing | None = None
         self._unconfirmed: dict[int, Found] = {}
+        self._memory = MemoryAccount(keeps_nodes=lower is not None)
 
     def read(
         self,
@@ -109,7 +111,8 @@ class ChangeReader:
 
         Raises:
             StorageFullError, OSError: the files cannot be read or stored.
-            InvalidError: directories nest too deep.
+            InvalidError: directories nest too deep, or there are too many files.
+            ResourceExhaustedError: the files of other work take the memory that these need.
         """
         is_last_of_layer = self._is_last and self._lower is not None
         if is_last_of_layer:  # The layer is about to be deleted.
@@ -234,6 +237,7 @@ class ChangeReader:
         self, files: FileReader, saved: Node, named: Named | None, wanted: Collection[int] = ()
     ) -> Changes | None:
         self.names_read = 0
+        self._memory.begin(self.cache)
         walk = Walk(
             files=files,
             pooled=PooledReading(files, os.fsencode(self._top)),
@@ -243,6 +247,7 @@ class ChangeReader:
             is_upper=self._lower is not None,
             watch=self._watch,
             count_names=self._count_names,
+            memory=self._memory,
             wanted=wanted,
             skips_deep=self.allows_partial,
         )

@@ -11,7 +11,8 @@ import stat
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Protocol
+from itertools import batched
+from typing import Final, Protocol
 
 from hostd.fs.saving.file_reader import (
     O_DIRECTORY,
@@ -22,6 +23,7 @@ from hostd.fs.saving.file_reader import (
     status_of,
 )
 from hostd.fs.saving.layer_watch import LayerWatch, Named
+from hostd.fs.saving.memory_account import MemoryAccount
 from hostd.fs.saving.overlay import NO_ORIGIN, ROOT_ORIGIN, LowerLayers, Origin
 from hostd.fs.saving.pooled_reading import PooledReading
 from hostd.fs.saving.stat_cache import UNKNOWN, Checked, Listing, stamp_of
@@ -29,6 +31,8 @@ from hostd.fs.saving.stat_pass import check_in_pool
 from hostd.fs.saving.updates import GONE
 from hostd.fs.tree import Node, Tree, too_deep
 from hostd.shared.limits import TREE_DEPTH_MAX
+
+LISTED_AT_ONCE: Final = 10_000
 
 Changes = tuple[Node, Listing]
 """An update of a directory, and the matching changes to its stat cache."""
@@ -125,6 +129,7 @@ class Walk:
     is_upper: bool
     watch: LayerWatch | None
     count_names: Callable[[int], None]
+    memory: MemoryAccount
     device: int | None = None
     """If it is given, a directory on another file system counts as empty."""
     wanted: Collection[int] = ()
@@ -187,7 +192,9 @@ class Walk:
             return None
         if children and not is_same and self.scope.contains(path):
             self.files.note_changed(fd)
-        return self._node(directory, status, children, is_whole=known is None), listing
+        node = self._node(directory, status, children, is_whole=known is None)
+        self.memory.add_node(node)
+        return node, listing
 
     def _origin(self, fd: int, path: bytes, above: Origin) -> Origin:
         if not self.is_upper:
@@ -201,6 +208,7 @@ class Walk:
         """Return the names that may have changed, with their types; 0 is any other type or none."""
         if named is not None:
             self.count_names(len(named))
+            self.memory.add_names(len(named))
             return {name: _type_of(fd, name) for name in self.scope.select(path, named)}
         kinds: dict[bytes, int] = {}
         if known is not None:
@@ -216,14 +224,18 @@ class Walk:
         if not is_same:
             old = {} if known is None else known.files
             with os.scandir(b"/proc/self/fd/%d" % fd) as entries:
-                new = {
-                    name: _listed_type(entry)
-                    for entry in entries
-                    if (name := entry.name) not in old and name not in kinds
-                }
-            self.count_names(len(new))
-            selected = self.scope.select(path, new)
-            kinds |= new if len(selected) == len(new) else {name: new[name] for name in selected}
+                # One directory may have more entries than the daemon has memory for.
+                for part in batched(entries, LISTED_AT_ONCE, strict=False):
+                    new = {
+                        name: _listed_type(entry)
+                        for entry in part
+                        if (name := entry.name) not in old and name not in kinds
+                    }
+                    self.count_names(len(new))
+                    if len(selected := self.scope.select(path, new)) < len(new):
+                        new = {name: new[name] for name in selected}
+                    self.memory.add_names(len(new), beside=len(old) + len(kinds))
+                    kinds |= new
         return kinds
 
     def _changed(self, fd: int, path: bytes, known: Listing) -> list[bytes]:
@@ -308,6 +320,8 @@ class Walk:
         if found.node is GONE:
             children[name] = GONE
             return
+        if found.node is not None:
+            self.memory.add_node(found.node)
         node = found.node or (directory.saved.get(name) if listing.is_whole else None)
         if node is not None:
             children[name] = node
@@ -347,6 +361,7 @@ class Walk:
         lower, children = self.files.lower, {}
         for name in self.scope.select(path, lower.names(origin).difference(covered)):
             node, inner = lower.node(origin.child(name)), path + b"/" + name
+            self.memory.add_names(1)
             if node is not None and node.is_dir:
                 inside = self._from_lower(inner, origin.child(name))
                 children[name] = node.replace(children=inside, opaque=self.scope.contains(inner))

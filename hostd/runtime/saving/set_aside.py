@@ -18,7 +18,7 @@ from hostd.fs.erofs_format import NAME_MAX
 from hostd.fs.saving.overlay import METACOPY
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
-from hostd.runtime.disk_use import used_bytes
+from hostd.runtime.disk_use import entries_below, used_bytes
 
 log = get_logger(__name__)
 
@@ -47,8 +47,10 @@ def _mark_unwritten(layer: Path) -> None:
     Outside its overlay, a metadata-only copy has the right size and holds zeros. Nobody must take
     that for a checkpoint. Renaming it needs no room, and the disk may be full.
     """
-    for _, _, names, fd in os.fwalk(os.fsencode(layer)):
-        for name in names:
+    for fd, entry in entries_below(layer):
+        name = os.fsencode(entry.name)
+        # The listing may show a file again under its new name.
+        if entry.is_file(follow_symlinks=False) and not name.endswith(UNWRITTEN_SUFFIX):
             place = b"/proc/self/fd/%d/%b" % (fd, name)
             if METACOPY in os.listxattr(place, follow_symlinks=False):
                 marked = name[: NAME_MAX - len(UNWRITTEN_SUFFIX)] + UNWRITTEN_SUFFIX

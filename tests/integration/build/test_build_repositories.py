@@ -10,6 +10,7 @@ import pytest
 from hostd.config import BuildConfig
 from hostd.errors import DockerfileError
 from hostd.model import Dockerfile
+from hostd.pool import budget
 from tests.integration.build.test_build_private_mirror import private_addresses, serving
 from tests.integration.build.workshop import open_workshop
 
@@ -17,9 +18,11 @@ pytestmark = pytest.mark.anyio
 __all__ = ["private_addresses"]
 
 
-def git(folder, *args):
+def git(folder, *args, data=None):
     name = ["-c", "user.name=lab", "-c", "user.email=lab@example.org"]
-    done = subprocess.run(["git", *name, *args], cwd=folder, check=True, capture_output=True)
+    done = subprocess.run(
+        ["git", *name, *args], cwd=folder, input=data, check=True, capture_output=True
+    )
     return done.stdout.decode().strip()
 
 
@@ -118,3 +121,22 @@ async def test_repositories_come_without_a_checkout(private_addresses, repositor
                 error = await workshop.failure(Dockerfile(text=f"FROM scratch\nADD {source} /s/\n"))
                 assert isinstance(error, DockerfileError)
                 assert problem in error.text
+
+
+async def test_a_tiny_repository_with_a_million_names_is_refused(
+    private_addresses, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(budget, "task_bytes_max", lambda: 8 << 20)
+    (bare := tmp_path / "served" / "lab.git").mkdir(parents=True)
+    git(bare, "init", "-q", "--bare", "-b", "main")
+    entry = f"100644 blob {git(bare, 'hash-object', '-w', os.devnull)}"
+    for _ in range(6):
+        listing = "".join(f"{entry}\t{number}\n" for number in range(10))
+        tree = git(bare, "mktree", data=listing.encode())
+        entry = f"040000 tree {tree}"
+    git(bare, "update-ref", "refs/heads/main", git(bare, "commit-tree", "-m", "many", tree))
+    with serving(private_addresses[0], handler(bare)) as address:
+        config = BuildConfig(env={"PIP_INDEX_URL": f"{address}/simple"})
+        async with open_workshop(tmp_path / "data", config) as workshop:
+            with pytest.raises(DockerfileError, match="more than 4,934"):
+                await workshop.dockerfile(f"FROM scratch\nADD {address}/smart/lab.git /src/\n")

@@ -35,7 +35,8 @@ def test_the_walk_goes_on_after_its_directory_has_moved_away(tmp_path):
         (directory := top / "in" / name).mkdir(parents=True)
         (directory / "file").touch()
         inodes[(directory / "file").stat().st_ino] = directory
-    for status in disk_use._statuses(top):
+    for _, entry in disk_use.entries_below(top):
+        status = entry.stat(follow_symlinks=False)
         if directory := inodes.pop(status.st_ino, None):
             directory.rename(tmp_path / directory.name)
     assert not inodes
