@@ -28,7 +28,7 @@ import shutil
 import stat
 import time
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -61,9 +61,9 @@ from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe, problem_with_shift
 from hostd.fs.retired_overlays import RetiredOverlays
 from hostd.fs.saving.layer_record import LayerRecord
-from hostd.fs.saving.linking import separate, unlink_blobs
+from hostd.fs.saving.linking import separate
 from hostd.fs.saving.overlay import STUBS, stubs_of
-from hostd.fs.saving.removing import remove_tree
+from hostd.fs.saving.removing import Janitor
 from hostd.fs.shifted import FIRST_ID, VIEWS_PREFIX, Shift
 from hostd.fs.streaming.reader import ContentReader
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
@@ -245,7 +245,7 @@ class FileSystem:
         """False: this host cannot; None: nobody asked."""
         self._shift_lock = asyncio.Lock()
         self._threads = ShrinkingThreads(MOUNT_THREADS, "hostd-mount")
-        self._janitor = ThreadPoolExecutor(1, "hostd-janitor")
+        self._janitor = Janitor(self._cas)
         self._stat_ahead = StatAhead()
         self.retired = RetiredOverlays()
         self.on_unsaved: Callable[[Path], None] = lambda _: None
@@ -355,7 +355,7 @@ class FileSystem:
                 last_to_first.callback(self._shift.close)
                 self._shift = None
             last_to_first.push_async_callback(asyncio.to_thread, self.retired.release)
-            last_to_first.push_async_callback(asyncio.to_thread, self._janitor.shutdown)
+            last_to_first.push_async_callback(asyncio.to_thread, self._janitor.close)
             last_to_first.push_async_callback(asyncio.to_thread, self._sweep)
             # With hostd-fs gone nothing can hang in a mount any more, so the threads end.
             last_to_first.push_async_callback(asyncio.to_thread, self._threads.shutdown)
@@ -422,7 +422,7 @@ class FileSystem:
             if path.name not in spare and not LayerRecord(path / "upper").exists():
                 path.rename(trash / new_id("tr"))
         for path in trash.iterdir():
-            self._janitor.submit(_remove_layer, path, self._cas)
+            self._janitor.remove_later(path)
 
     def _sweep(
         self,
@@ -918,20 +918,7 @@ class FileSystem:
         trash = path.parent.with_name(TRASH) / new_id("tr")
         with contextlib.suppress(FileNotFoundError):
             path.rename(trash)
-            self._janitor.submit(_remove_layer, trash, self._cas)
+            self._janitor.remove_later(trash)
 
     async def _in_thread[T](self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
-
-
-def _remove_layer(path: Path, cas: CAS) -> None:
-    """Remove a writable layer; one that was not written to takes a tenth of the system calls."""
-    try:
-        os.rmdir(f"{path}/upper")
-        os.unlink(f"{path}/work/work/incompat/volatile/dirty")
-        for made in ("work/work/incompat/volatile", "work/work/incompat", "work/work", "work", ""):
-            os.rmdir(f"{path}/{made}")
-    except OSError:
-        with contextlib.suppress(OSError):
-            unlink_blobs(path / "upper", cas)
-        remove_tree(path)

@@ -22,7 +22,7 @@ import contextlib
 import os
 import stat
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -293,7 +293,7 @@ def _noted_files(upper: Path) -> Iterator[tuple[str, int, _Original]]:
                 yield entry.path, entry.inode(), originals[entry.inode()]
 
 
-def unlink_blobs(upper: Path, cas: CAS) -> None:
+def unlink_blobs(upper: Path, cas: CAS, is_cancelled: Callable[[], bool] = lambda: False) -> None:
     """Remove a layer's names of blobs, before the rest of it is deleted.
 
     Removing a name changes the file's ctime and with it the blob's stamp. The stamp is renewed
@@ -306,6 +306,8 @@ def unlink_blobs(upper: Path, cas: CAS) -> None:
         stamps.clear()
 
     for path, inode, was in _noted_files(upper):
+        if is_cancelled():
+            break
         name = was.digest
         is_whole = name in stamps or (
             cas.is_verified(name, is_wanted=False) and not cas.unhashed([name])
