@@ -208,7 +208,8 @@ class Walk:
         """Return the names that may have changed, with their types; 0 is any other type or none."""
         if named is not None:
             self.count_names(len(named))
-            self.memory.add_names(len(named))
+            old = {} if known is None else known.files
+            self.memory.add_names(sum(name not in old for name in named), beside=len(old))
             return {name: _type_of(fd, name) for name in self.scope.select(path, named)}
         kinds: dict[bytes, int] = {}
         if known is not None:
