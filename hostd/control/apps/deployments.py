@@ -42,7 +42,7 @@ from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.functions import Scheduler, rollouts
 from hostd.functions.dispatch import Pool
 from hostd.functions.schedules import Schedules
-from hostd.ids import AppId, FunctionId, new_id
+from hostd.ids import AppId, FunctionId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import (
     AppRequest,
@@ -395,15 +395,16 @@ class Deployments:
         """Run the newest version of every live app; one that cannot run is tried again later."""
         await self.renew_secrets()
         absent = [row for row in await self.store.apps.live() if not self._runs(row)]
+        ready_images: dict[str, ImageId] = {}  # Most apps share their image with others.
         for rows in batched(absent, RESTORED_AT_ONCE, strict=False):
             async with self.deploying, asyncio.TaskGroup() as tasks:
                 for row in rows:
-                    tasks.create_task(self._try_to_bring_back(row))
+                    tasks.create_task(self._try_to_bring_back(row, ready_images))
         await self._load_earlier_versions()
 
-    async def _try_to_bring_back(self, row: AppRow) -> None:
+    async def _try_to_bring_back(self, row: AppRow, ready_images: dict[str, ImageId]) -> None:
         try:
-            await self._bring_back(row)
+            await self._bring_back(row, ready_images)
         except Error as error:
             log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
 
@@ -412,20 +413,26 @@ class Deployments:
             async with self.deploying:
                 await self._bring_back(row)
 
-    async def _bring_back(self, row: AppRow) -> None:
-        definitions = await self._stored_functions(row, row.version)
-        strategy = (await self.store.apps.versions(row.id))[0].strategy
+    async def _bring_back(
+        self, row: AppRow, ready_images: dict[str, ImageId] | None = None
+    ) -> None:
+        definitions = await self._stored_functions(row, row.version, ready_images)
+        strategy: Literal["rolling", "recreate"] = "rolling"
+        if self.dispatcher.has_app(row.id):  # Only then is there a version to replace.
+            strategy = (await self.store.apps.versions(row.id))[0].strategy
         if await self.store.apps.is_live(row.id) and not self._runs(row):
             self._run(row, definitions, strategy, is_resumed=True)
             log.info("app is back", app=row.name, id=row.id, version=row.version)
 
-    async def _stored_functions(self, row: AppRow, version: int) -> list[FunctionDefinition]:
+    async def _stored_functions(
+        self, row: AppRow, version: int, ready_images: dict[str, ImageId] | None = None
+    ) -> list[FunctionDefinition]:
         definition = await self.store.apps.definition(row.id, version)
         request = AppRequest(
             name=row.name, environment=row.environment, functions=definition.specs()
         )
         defined = await self.registration.define_functions(
-            row.id, request, is_deployed=row.state == "deployed"
+            row.id, request, is_deployed=row.state == "deployed", ready_images=ready_images
         )
         return _with_ids(defined, await self.store.apps.functions(row.id), version)
 

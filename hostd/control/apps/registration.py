@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from dataclasses import dataclass
 
+from blake3 import blake3
 from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, OUTPUT_TARGET
@@ -18,7 +19,7 @@ from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore
 from hostd.fs.image import Described, SourceEntry
 from hostd.functions import calendar
-from hostd.ids import AppId, FunctionId, ImageId, new_id
+from hostd.ids import AppId, FunctionId, ImageId, digest, new_id
 from hostd.model import (
     AppRequest,
     FunctionDefinition,
@@ -34,6 +35,14 @@ from hostd.runtime.rules.packages import SITE_DIR
 from hostd.runtime.spec import LIB_TARGET
 from hostd.store import Store
 
+_EMPTY = digest(blake3(b"").hexdigest())
+_DIRECTORIES = (LIB_TARGET, IO_TARGET, API_TARGET, MODELS_TARGET, COMPILED_TARGET, SITE_DIR)
+_MOUNT_POINTS: list[SourceEntry] = [
+    *((path, None, 0o755, "dir", None) for path in _DIRECTORIES),
+    (OUTPUT_TARGET, None, 0o777, "dir", None),
+    (INIT_TARGET, _EMPTY, 0o755, "file", None),
+]
+
 
 @dataclass(frozen=True)
 class Registration:
@@ -48,13 +57,20 @@ class Registration:
     uploads: Uploads
 
     async def define_functions(
-        self, app_id: AppId, request: AppRequest, *, is_deployed: bool
+        self,
+        app_id: AppId,
+        request: AppRequest,
+        *,
+        is_deployed: bool,
+        ready_images: dict[str, ImageId] | None = None,
     ) -> list[FunctionDefinition]:
         """Resolve every function of an app.
 
         Args:
             is_deployed: otherwise its web endpoints have labels with ``-dev`` and no custom
                 domains.
+            ready_images: the images that were just prepared for other apps, by the names that
+                specs have for them. Those of this app are added.
 
         Raises:
             NotFoundError: an image is not known here, or a file was not uploaded.
@@ -67,14 +83,18 @@ class Registration:
                     f"function {name} is defined {names.count(name)} times in app {request.name}"
                 )
         layers: dict[tuple[ImageId, tuple[SourceFile, ...]], tuple[ImageId, ...]] = {}
+        ready = {} if ready_images is None else ready_images
         definitions = []
         for spec in request.functions:
             if spec.schedule is not None:
                 calendar.check(spec.schedule)
-            image = await self.known_image(spec.image_id, waits_for_copies=is_deployed)
+            if (image := ready.get(spec.image_id)) is None:
+                image = await self.known_image(spec.image_id, waits_for_copies=is_deployed)
+                await self.fs.prepare_image(image)
+                ready[spec.image_id] = image
             key = (image, tuple(spec.source))
             if key not in layers:
-                layers[key] = await self.layers_of(image, tuple(spec.source))
+                layers[key] = await self._layers_on(image, tuple(spec.source))
             addressed = with_address(on_copy(app_id, spec), request, is_deployed=is_deployed)
             defined = await self._define(app_id, request.environment, addressed, layers[key])
             definitions.append(dataclasses.replace(defined, is_deployed=is_deployed))
@@ -103,11 +123,18 @@ class Registration:
         # Before its index is read below: damage is healed here, or told as such. What it takes is
         # saved by the first container.
         await self.fs.prepare_image(image)
+        return await self._layers_on(image, files)
+
+    async def _layers_on(
+        self, image: ImageId, files: tuple[SourceFile, ...]
+    ) -> tuple[ImageId, ...]:
+        """Do the same for an image that is prepared."""
         if not files:
             return (image,)
 
         def make(entries: list[SourceEntry], described: Described) -> ImageId:
-            return self.images.source_index(mount_points(self.cas) + entries, described, base=image)
+            described = {**described, _EMPTY: b""}  # The index holds such a file, without a blob.
+            return self.images.source_index(_MOUNT_POINTS + entries, described, base=image)
 
         return await self.uploads.with_entries(files, make), image
 
@@ -138,11 +165,8 @@ class Registration:
 
 def mount_points(cas: CAS) -> list[SourceEntry]:
     """What every container has mounted over: made once here, not in each container's own layer."""
-    empty = cas.put_bytes(b"")
-    targets = (LIB_TARGET, IO_TARGET, API_TARGET, MODELS_TARGET, COMPILED_TARGET, SITE_DIR)
-    rows: list[SourceEntry] = [(path, None, 0o755, "dir", None) for path in targets]
-    rows.append((OUTPUT_TARGET, None, 0o777, "dir", None))
-    return [*rows, (INIT_TARGET, empty, 0o755, "file", None)]
+    cas.put_bytes(b"")
+    return list(_MOUNT_POINTS)
 
 
 def with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> FunctionSpec:
