@@ -16,7 +16,9 @@ import os
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing
+from functools import cached_property
 from typing import Any, BinaryIO, Final
+from urllib.parse import urlsplit
 
 import boto3
 import botocore.session
@@ -40,6 +42,8 @@ SINGLE_BYTES_MAX: Final = 1 << 20
 """Files up to this size are stored without the threads of a managed transfer."""
 PIECE_BYTES: Final = 256 << 10
 DEFAULT_REGION: Final = "us-east-1"
+_AWS_DOMAINS: Final = (".amazonaws.com", ".amazonaws.com.cn")
+_REGION_HEADER: Final = "x-amz-bucket-region"
 _ERRNO: Final = {
     "404": errno.ENOENT,
     "NoSuchKey": errno.ENOENT,
@@ -139,8 +143,29 @@ class Bucket:
     def signed_address(self, path: str, life_s: int) -> str:
         """Return an address at which anybody can read this one file for so long."""
         named = {"Bucket": self._options.bucket, "Key": self._key(path), **self._extra}
-        sign = self._client.generate_presigned_url
+        sign = self._signer.generate_presigned_url
         return str(self._guarded(sign, "get_object", Params=named, ExpiresIn=life_s))
+
+    @cached_property
+    def _signer(self) -> Any:
+        """A client for the bucket's own region and its endpoint there.
+
+        boto3 follows AWS to the right region with its own requests, but not when it signs an
+        address. It also names the global endpoint then, which redirects for a new bucket.
+        """
+        if not (urlsplit(self._client.meta.endpoint_url).hostname or "").endswith(_AWS_DOMAINS):
+            return self._client
+        return _client(self._options, signs_for=self._guarded(self._region))
+
+    def _region(self) -> str:
+        try:
+            answer = self._client.head_bucket(Bucket=self._options.bucket)
+        except ClientError as error:  # AWS names the region also to those who may not list.
+            answer = error.response
+            if _REGION_HEADER not in answer["ResponseMetadata"]["HTTPHeaders"]:
+                raise
+        headers = answer["ResponseMetadata"]["HTTPHeaders"]
+        return str(headers.get(_REGION_HEADER, self._client.meta.region_name))
 
     def pieces(
         self, path: str, offset: int, length: int | None, on_size: Callable[[int], None]
@@ -296,19 +321,21 @@ class Bucket:
             raise BucketError(errno.EIO, str(error)) from error
 
 
-def _client(options: BucketOptions) -> Any:
+def _client(options: BucketOptions, *, signs_for: str = "") -> Any:
+    """Return a client. One that signs addresses for a region names that region's endpoint."""
     env = options.env
     key = env.get("AWS_ACCESS_KEY_ID") or env.get("GOOGLE_ACCESS_KEY_ID")
     secret = env.get("AWS_SECRET_ACCESS_KEY") or env.get("GOOGLE_ACCESS_KEY_SECRET")
     has_keys = bool(key and secret) and not options.role_arn
     region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION") or DEFAULT_REGION
+    style = "virtual" if signs_for and not options.endpoint_url else "auto"
     config = Config(
         signature_version="s3v4" if has_keys or options.role_arn else UNSIGNED,
         max_pool_connections=CONNECTIONS,
         connect_timeout=TIMEOUT_S,
         read_timeout=TIMEOUT_S,
         retries={"max_attempts": TRIES, "mode": "standard"},
-        s3={"addressing_style": "path" if options.force_path_style else "auto"},
+        s3={"addressing_style": "path" if options.force_path_style else style},
         # Other services than AWS refuse the checksums that boto3 adds by itself (GCS does).
         request_checksum_calculation="when_required" if options.endpoint_url else None,
         response_checksum_validation="when_required" if options.endpoint_url else None,
@@ -322,7 +349,7 @@ def _client(options: BucketOptions) -> Any:
     client = boto3.session.Session(botocore_session=session).client(
         "s3",
         endpoint_url=options.endpoint_url or None,
-        region_name=region,
+        region_name=signs_for or region,
         aws_access_key_id=key if has_keys else None,
         aws_secret_access_key=secret if has_keys else None,
         aws_session_token=env.get("AWS_SESSION_TOKEN") if has_keys else None,
