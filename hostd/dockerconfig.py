@@ -22,6 +22,8 @@ HUB = "docker.io"
 """Docker Hub, as references name it."""
 HUB_API = "registry-1.docker.io"
 HUB_NAMES = (HUB, "index.docker.io", HUB_API)
+REFRESHING_USER = "<token>"
+"""Credential helpers give this user with an identity token, which is OAuth's refresh token."""
 _HUB_LOGIN = "https://index.docker.io/v1/"
 """What ``docker login`` and credential helpers call Docker Hub."""
 
@@ -67,6 +69,8 @@ def credentials(registry: str, environ: Mapping[str, str], home: str) -> Optiona
 
 
 def _decode(entry: Mapping[str, Any]) -> Optional[tuple[str, str]]:
+    if entry.get("identitytoken"):
+        return REFRESHING_USER, str(entry["identitytoken"])
     if entry.get("username") and entry.get("password"):
         return str(entry["username"]), str(entry["password"])
     try:

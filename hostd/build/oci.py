@@ -24,6 +24,8 @@ MANIFEST_BYTES_MAX = 8 << 20
 """Of manifests and configurations; registries allow 4 MiB."""
 
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(\w+))?")
+_PLAIN_VARIANTS = ("", "v1", "v8")
+"""The variants of amd64 and arm64 that every such processor runs."""
 
 
 class Platform(msgspec.Struct, frozen=True):
@@ -150,10 +152,13 @@ def choose(manifests: Sequence[Descriptor], architecture: str) -> Descriptor:
     """
     own = oci_name(architecture)
     images = [each for each in manifests if each.media_type not in (OCI_INDEX, DOCKER_INDEX)]
-    for each in images:
-        at = each.platform
-        if at is not None and at.os == "linux" and at.architecture == own:
-            return each
+    fitting = [
+        (at.variant not in _PLAIN_VARIANTS, at.variant, number)
+        for number, each in enumerate(images)
+        if (at := each.platform) is not None and at.os == "linux" and at.architecture == own
+    ]
+    if fitting:  # A variant such as amd64/v4 needs instructions that some hosts lack.
+        return images[min(fitting)[2]]
     if len(images) == 1 and images[0].platform is None:
         return images[0]
     known = {f"{at.os}/{at.architecture}" for each in manifests if (at := each.platform)}

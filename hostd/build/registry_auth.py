@@ -16,6 +16,7 @@ import msgspec
 
 from hostd.build.http import HTTPClient
 from hostd.build.reference import Reference
+from hostd.dockerconfig import REFRESHING_USER
 from hostd.errors import AuthError, RegistryError
 
 Credentials = tuple[str, str]
@@ -90,10 +91,15 @@ class RegistryAuth:
         if urlsplit(realm).scheme not in ("http", "https"):
             raise RegistryError(f"{name} asks for a token from {realm[:80]!r}")
         wanted = {key: challenge[key] for key in ("service", "scope") if key in challenge}
-        answer, data = await self._client.request(
-            "GET", realm, params=wanted, headers=self._basic()
-        )
-        if answer.status in (401, 403):
+        if self._credentials is not None and self._credentials[0] == REFRESHING_USER:
+            # This is the OAuth 2 form of the token specification. It refuses with status 400 too.
+            wanted |= {"grant_type": "refresh_token", "refresh_token": self._credentials[1]}
+            form, refusals = wanted | {"client_id": "hostd"}, {400, 401, 403}
+            answer, data = await self._client.request("POST", realm, data=form)
+        else:
+            headers, refusals = self._basic(), {401, 403}
+            answer, data = await self._client.request("GET", realm, params=wanted, headers=headers)
+        if answer.status in refusals:
             raise access_denied(self._reference)
         try:
             reply = msgspec.json.decode(data, type=dict[str, Any])

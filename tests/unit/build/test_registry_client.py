@@ -12,7 +12,8 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from hostd.build import finished_layers, http, pulling, registry_auth
+from hostd import dockerconfig
+from hostd.build import finished_layers, http, oci, pulling, registry_auth
 from hostd.build.http import HTTPClient, is_reachable_for_steps
 from hostd.build.layers import Layers
 from hostd.build.reference import Reference, parse_reference
@@ -84,7 +85,7 @@ class FakeRegistry:
             await request.read()
             return web.Response(status=429)
         if request.path in ("/token", "/members"):
-            return self._token(request)
+            return self._token(request, await request.post())
         if (refusal := self._refusal(request)) is not None:
             await request.read()
             return refusal
@@ -98,7 +99,13 @@ class FakeRegistry:
             return await self.faults.pop(0)(self, request, known[name])
         return await plain(self, request, known[name])
 
-    def _token(self, request):
+    def _token(self, request, form):
+        if request.method == "POST":
+            wanted = {"service": "s", "scope": "repository:a:pull", "client_id": "hostd"}
+            if dict(form) != {**wanted, "grant_type": "refresh_token", "refresh_token": self.user}:
+                return web.json_response({"error": "invalid_grant"}, status=400)
+            self.tokens[token := f"t{len(self.tokens)}"] = 3
+            return web.json_response({"access_token": token})
         wanted = "Basic " + base64.b64encode(self.user.encode()).decode()
         is_closed = self.user or request.path == "/members"
         if is_closed and request.headers.get("Authorization") != wanted:
@@ -351,6 +358,28 @@ async def test_tokens_are_asked_for_with_the_password(registry, puller):
     assert tree.lookup(b"/a").inline == b"1"
     with pytest.raises(AuthError, match="does not let us at a"):
         await pull(puller, registry, ("me", "wrong"))
+
+
+async def test_an_identity_token_of_docker_login_is_exchanged(registry, puller, tmp_path):
+    registry.add(layer(a=b"1"))
+    registry.user, registry.later_realm = "refresh", "token"
+    name = registry.reference.registry
+    entry = {"auth": base64.b64encode(b"0000:").decode(), "identitytoken": "refresh"}
+    (tmp_path / "config.json").write_text(json.dumps({"auths": {name: entry}}))
+    stored = dockerconfig.credentials(name, {"DOCKER_CONFIG": str(tmp_path)}, "")
+    tree, _ = await pull(puller, registry, stored)
+    assert tree.lookup(b"/a").inline == b"1"
+    with pytest.raises(AuthError, match="does not let us at a"):
+        await pull(puller, registry, (stored[0], "expired"))
+
+
+@pytest.mark.parametrize(
+    ("variants", "expected"), [(["v4", "v2", ""], ""), (["v3", "v1"], "v1"), (["v4", "v2"], "v2")]
+)
+def test_index_gives_the_variant_that_most_processors_run(variants, expected):
+    platforms = [oci.Platform("linux", "amd64", each) for each in variants]
+    entries = [oci.Descriptor(digest=sha256(b""), size=1, platform=each) for each in platforms]
+    assert oci.choose(entries, "x86_64").platform.variant == expected
 
 
 async def test_index_gives_the_image_of_this_machine(registry):
