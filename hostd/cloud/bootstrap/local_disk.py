@@ -25,6 +25,12 @@ do
 done | sort -u)
 [ -n "$disks" ] || give_up "the machine shows no local disk"
 set -- $disks
+# EC2's GPU image formats these disks during the boot, which may not be over yet.
+waited=0
+while systemctl list-jobs --no-legend 2>/dev/null | grep -q dlami-nvme; do
+    [ $((waited += 1)) -le 120 ] || give_up "dlami-nvme.service is still preparing the disks"
+    sleep 1
+done
 device=
 for each in $(lsblk -nrpo NAME "$1"); do
     case $(blkid -p -o value -s TYPE "$each" || true) in ext4 | xfs) device=$each ;; esac

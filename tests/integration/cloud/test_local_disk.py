@@ -57,6 +57,17 @@ def test_a_file_system_that_the_image_has_mounted_is_used_as_it_is(tmp_path, dis
     assert ("of-the-image" in said, source) == (True, disk)
 
 
+def test_a_file_system_that_the_image_is_still_making_is_waited_for(tmp_path, disk):
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/systemctl").write_text(f"""#!/bin/sh
+        cd {tmp_path}
+        if mkdir asked; then echo "7 dlami-nvme.service start running"
+        elif mkdir made; then mkdir made/of-the-image; mkfs.ext4 -q -d made {disk}; fi""")
+    (tmp_path / "bin/systemctl").chmod(0o755)
+    said, source = boot(tmp_path, disk, EC2_NAME, before=f"PATH={tmp_path}/bin:$PATH")
+    assert ("of-the-image" in said, source) == (True, disk)
+
+
 def test_a_disk_with_other_data_is_left_alone(tmp_path, disk):
     said, source = boot(tmp_path, disk, EC2_NAME, before=f"mkswap {disk} >/dev/null")
     assert ("holds other data" in said, source) == (True, "tmpfs")

@@ -34,6 +34,7 @@ _GPUS = {
     "nvidia-h100-mega-80gb": ("H100 80GB", 80),
     "nvidia-h200-141gb": ("H200", 141),
     "nvidia-b200": ("B200", 180),
+    "nvidia-rtx-pro-6000": ("RTX PRO 6000", 96),
 }
 """Model and GiB; the API tells neither."""
 
