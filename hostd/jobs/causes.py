@@ -178,6 +178,12 @@ _RULES = (
         " host: ask for all, or use a software codec such as libx264",
     ),
     _Rule(
+        "no_fabric_manager",
+        r"system not yet initialized|cudaErrorSystemNotReady|CUDA_ERROR_SYSTEM_NOT_READY",
+        "CUDA's error 802 usually means that this host's GPUs wait for NVIDIA's fabric manager:"
+        " an admin must start nvidia-fabricmanager there, in the driver's exact version",
+    ),
+    _Rule(
         "no_gpu",
         r"no NVIDIA driver|No CUDA GPUs|not compiled with CUDA|no CUDA-capable|libcuda\.so"
         r"|cuda\.is_available\(\) is False|nvidia-smi: (?:command )?not found",

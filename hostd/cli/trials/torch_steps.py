@@ -24,6 +24,7 @@ from hostd.shared.cuda import Build
 from hostd.shared.gpu_kinds import kind_of
 
 FIXES = {
+    "system not yet initialized": "start nvidia-fabricmanager on the host, in the driver's version",
     "is_available|no kernel image": "use a build of PyTorch that suits this driver and GPU, which"
     " hostctl doctor names, and check nvidia-smi on the host",
     "InvalidCxxCompiler|Failed to find C compiler": "torch.compile needs gcc and g++ in the image",

@@ -404,3 +404,11 @@ def test_an_abort_keeps_its_own_message():
     assert error_line(log(output)).startswith(
         "worker 3 was killed by SIGABRT (Aborted), after what"
     )
+
+
+def test_a_missing_fabric_manager_is_named():
+    output = (
+        "RuntimeError: Unexpected error from cudaGetDeviceCount(). Did you run some cuda functions"
+        " before? Error 802: system not yet initialized"
+    )
+    assert cause_of(error_line(log(output)), job()).code == "no_fabric_manager"
