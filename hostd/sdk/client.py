@@ -105,8 +105,8 @@ class _Connection(http.client.HTTPConnection):
 
     auto_open = 0
 
-    def __init__(self, host: str) -> None:
-        super().__init__(host)
+    def __init__(self, host: str = "localhost", port: int | None = None) -> None:
+        super().__init__(host, port)
         self.early_answer: BufferedReader | None = None
         """It came before the end of the request, so the connection cannot be used again."""
 
@@ -634,7 +634,7 @@ class Client:
                 if connection.reuse():
                     return connection
                 connection.close()
-        return _Connection(self._addresses[0][0] if self._addresses else "localhost")
+        return _Connection(*self._addresses[0]) if self._addresses else _Connection()
 
     def _give_back(self, connection: _Connection) -> None:
         interrupting.watch(None)

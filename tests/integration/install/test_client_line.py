@@ -5,9 +5,11 @@ import os
 import subprocess
 import sys
 import venv
+from contextlib import closing
 
 import pytest
 
+from hostd.sdk.client import Client
 from tests.daemon_process import DaemonProcess, free_port
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
@@ -75,3 +77,12 @@ def test_token_is_shown_although_no_laptop_can_reach_the_host(tmp_path):
         assert (line, "listens on its socket only" in said) == (None, True)
         made = host.hostctl("token", "create", "--user", "ada", "-o", "json")
         assert json.loads(made.stdout)["token"].startswith("hostd_")
+
+
+def test_a_line_that_is_asked_for_over_tcp_has_the_port(tmp_path):
+    url = f"http://127.0.0.1:{(port := free_port())}"
+    with DaemonProcess(tmp_path / "data", **{"api.listen": f"127.0.0.1:{port}"}) as host:
+        host.hostctl("user", "add", "ada", check=True)
+        token = host.client().request("POST", "/api/v1/tokens", {"user": "ada", "name": "t"})
+        with closing(Client(url=url, token=token["token"])) as client:
+            assert f" {url}/client.sh " in client.request("GET", "/api/v1/client")["command"]
