@@ -4,7 +4,10 @@
 
 Every route, command and page that reads is timed in both labs, as a member and as an admin. In the
 large lab it runs once more while a bystander submits jobs. The ten worst are printed for each
-target. ``make.py`` describes the labs; ``writes.py`` and ``copies.py`` time changes and backups.
+target. A read whose answer is itself more than twice as long still counts there, and is also listed
+with the time for each further 100 kB.
+
+``make.py`` describes the labs; ``writes.py`` and ``copies.py`` time changes and backups.
 """
 
 from __future__ import annotations
@@ -94,6 +97,11 @@ def compare(name: str, small: Lab, large: Lab, bystander: Bystander) -> dict[str
         "first_ms": round(times["large"][0] * 1e3, 1),
         "answer_vs_small": ratio(sizes["large"] + 1, sizes["small"] + 1),
     }
+    if figures["answer_vs_small"] > TARGETS["vs_small"]:
+        # No read can send a hundred times as much in twice the time. This is what each row adds.
+        added_s = min(times["large"]) - min(times["small"])
+        added_bytes = sizes["large"] - sizes["small"]
+        figures["ms_per_further_100_kb"] = round(added_s * 1e3 / (added_bytes / 1e5), 1)
     if name.startswith("page "):  # The browser obeys only this thread; its routes are measured.
         return figures
     burden = bystander.beside(large.reads[name])
@@ -114,7 +122,8 @@ def measure(top: Path, jobs: int, pattern: str, *, shows_all: bool) -> dict[str,
                 print(*rows[-1].values(), sep="\t", file=sys.stderr)
             except reads.RefusedError as error:
                 refused.append(f"{name}: {error}" if shows_all else name)
-        starts = [min(start_s(lab.host) for _ in range(ROUNDS)) for lab in (small, large)]
+        rounds = [(start_s(small.host), start_s(large.host)) for _ in range(ROUNDS)]
+        starts = [min(each) for each in zip(*rounds, strict=True)]
     figures: dict[str, Any] = {"reads": len(rows), "refused": refused}
     figures["start"] = {"vs_small": ratio(starts[1], starts[0]), "large_s": round(starts[1], 2)}
     figures["quiet_submit_ms"] = round(bystander.quiet_s * 1e3)
@@ -122,6 +131,7 @@ def measure(top: Path, jobs: int, pattern: str, *, shows_all: bool) -> dict[str,
         ordered = sorted((row for row in rows if figure in row), key=lambda row: -row[figure])
         above = sum(row[figure] > target for row in ordered)
         figures[figure] = {"target": target, "above": above, "worst": ordered[:WORST]}
+    figures["longer_answers"] = [row for row in rows if "ms_per_further_100_kb" in row]
     return figures | ({"all": rows} if shows_all else {})
 
 
