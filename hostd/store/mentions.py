@@ -33,14 +33,16 @@ _APART: Final = (
     "backups",
     "job_volumes",
     "version_readers",
+    "ended_job_names",
+    "ended_jobs_by_name",
     "expired_job_images",
     "retired_versions",
     "rollback_content",
     "volume_writers",
 )
-"""Caches; and the log, kept answers, reports of backups and the versions that jobs have read, which
-name what is long gone. The content of a rollback copy belongs to no object, and in no backup.
-A fenced writer whose version is gone yields to all that it has not seen."""
+"""Caches and summaries; and the log, kept answers, reports of backups and the versions that jobs
+have read, which name what is long gone. The content of a rollback copy belongs to no object, and in
+no backup. A fenced writer whose version is gone yields to all that it has not seen."""
 WHEEL_KEYS: Final = "wheel-"
 """Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
 _PREFIXES: Final = ("blake3:", "sha256:", "im-")

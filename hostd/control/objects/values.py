@@ -174,7 +174,9 @@ class Uploads:
         """Return the blobs that were uploaded under these names, which need not be on this host."""
         wanted = set(names)
         found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
-        return found | await self.store.images.uploads(wanted - found.keys())
+        if others := wanted - found.keys():
+            found |= await self.store.images.uploads(others)
+        return found
 
     async def digests_of(self, names: Iterable[str], check: Check = "stamp") -> dict[str, Digest]:
         """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
