@@ -90,10 +90,9 @@ class PurgePreviews:
         if wanted.part == "all":
             protected.update((await self.job_controller.ready()).dependencies.target_ids)
         chosen = [each for each in measured if each.job_id not in protected]
-        owned = await self.store.owned_content.all() if chosen else {}
         freed_bytes = 0
         for owner in {each.item.owner for each in chosen}:
-            claims = [names for (*_, holder), names in owned.items() if holder == owner]
+            claims = list((await self.store.owned_content.all(owner)).values())
             own = [each for each in chosen if each.item.owner == owner]
             freed_bytes += await self._freed_bytes(owner, own, claims)
         return PurgePreview(

@@ -81,19 +81,27 @@ SELECT max(sha256), json_group_array(json_array(digest, size_bytes, at_us, uploa
 """
 
 
+async def _held(reader: Reader, query: str, owner: str | None) -> list[tuple[str, str, str, int]]:
+    if owner is None:
+        return await reader.rows(f"SELECT DISTINCT {query}")
+    # Without the fixed order of its tables, SQLite begins with the index of the owner's jobs.
+    held = f"WITH held (name, owner, content, size) AS (SELECT {query.replace('CROSS ', '')})"
+    return await reader.rows(f"{held} SELECT DISTINCT * FROM held WHERE owner = ?", (owner,))  # noqa: S608
+
+
 class OwnedContent:
     """Searches the state."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def all(self) -> dict[tuple[str, str, str], dict[str, int]]:
-        """Return images and blobs by their holder's kind, name and owner."""
+    async def all(self, of_owner: str | None = None) -> dict[tuple[str, str, str], dict[str, int]]:
+        """Return everybody's images and blobs, or one person's, by kind, name and owner."""
         found: dict[tuple[str, str, str], dict[str, int]] = {}
         async with self._reader.snapshot() as reader:
             for kind, queries in _QUERIES.items():
                 for query in queries:
-                    for name, owner, content, size in await reader.rows(f"SELECT DISTINCT {query}"):
+                    for name, owner, content, size in await _held(reader, query, of_owner):
                         if content and content.startswith(("im-", "blake3:")):
                             found.setdefault((kind, name, owner), {}).setdefault(content, size)
         return found
