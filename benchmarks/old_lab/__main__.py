@@ -90,7 +90,7 @@ def compare(name: str, small: Lab, large: Lab, bystander: Bystander) -> dict[str
             times[size].append(time.perf_counter() - began)
         if times["large"][-1] > REPEATED_BELOW_S:
             break
-    figures = {
+    figures: dict[str, Any] = {
         "read": name,
         "vs_small": ratio(min(times["large"]), min(times["small"])),
         "large_ms": round(min(times["large"]) * 1e3, 1),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -29,7 +29,7 @@ async def read_page[R, K](
     visible: Callable[[list[R]], Awaitable[list[R]]],
     *,
     key_of: Callable[[R], K],
-    key_type: type[K],
+    key_type: Any,
 ) -> tuple[list[R], str | None]:
     """Return the rows that a request asks for, and the cursor of the next page if there is one.
 
@@ -55,7 +55,7 @@ async def read_page[R, K](
         after, count = key_of(rows[-1]), min(2 * count, READ_AT_ONCE)
 
 
-def _key_in[K](cursor: str, key_type: type[K]) -> K:
+def _key_in(cursor: str, key_type: Any) -> Any:
     try:
         return msgspec.json.decode(base64.b16decode(cursor), type=key_type)
     except ValueError:
