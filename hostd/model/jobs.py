@@ -25,7 +25,13 @@ from hostd.model.objects import Mount, VolumeMount
 from hostd.model.schedules import Schedule
 from hostd.model.sharing import Access
 from hostd.model.slurm import SlurmJob, SlurmWishes
-from hostd.shared.limits import ATTACHED_MAX, NODES_MAX, SWEEP_NAMES_MAX, SWEEP_TASKS_MAX
+from hostd.shared.limits import (
+    ATTACHED_MAX,
+    NODES_MAX,
+    SWEEP_NAMES_MAX,
+    SWEEP_TASKS_MAX,
+    SWEEP_VALUE_CHARS_MAX,
+)
 
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 TIME_S, TIME_S_MAX = 86_400.0, 100 * 365 * 86_400.0
@@ -109,7 +115,10 @@ class Sweep(Record, frozen=True, kw_only=True):
         list[Annotated[str, Meta(min_length=1, max_length=100)]],
         Meta(min_length=1, max_length=SWEEP_NAMES_MAX),
     ]
-    rows: Annotated[list[list[_Short]], Meta(min_length=1, max_length=SWEEP_TASKS_MAX)]
+    rows: Annotated[
+        list[list[Annotated[str, Meta(max_length=SWEEP_VALUE_CHARS_MAX)]]],
+        Meta(min_length=1, max_length=SWEEP_TASKS_MAX),
+    ]
 
 
 class ImageOptions(Record, frozen=True, kw_only=True, omit_defaults=True):

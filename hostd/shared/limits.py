@@ -73,6 +73,8 @@ SWEEP_NAMES_MAX = 100
 """The names of `--each`."""
 SWEEP_CHARS_MAX = 500_000
 """The values of `--each` in all tasks together, with one character between each two."""
+SWEEP_VALUE_CHARS_MAX = 4_096
+"""One value of `--each`. A table with a cell of over 131,072 characters is refused as not CSV."""
 DEPENDENCIES_MAX = 128
 """The jobs that `--dependency` names. An array counts as one."""
 PROGRAM_CHARS_MAX = 1_000_000

@@ -303,6 +303,12 @@ def wide_table(daemon, amount, directory):
     submit(daemon, directory, "--each", str(table))
 
 
+@trial("SWEEP_VALUE_CHARS_MAX", times=10)
+def long_cell(daemon, amount, directory):
+    (table := directory.with_suffix(".csv")).write_text(f"name,long\n1,{'v' * amount}\n")
+    submit(daemon, directory, "--each", str(table))
+
+
 @trial("SWEEP_CHARS_MAX")
 def long_values(daemon, amount, _):
     check_job(daemon, each={"names": ["a"], "rows": [["v" * 999]] * (amount // 1_000)})
