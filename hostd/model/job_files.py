@@ -49,6 +49,8 @@ class JobFileList(Reply, frozen=True, kw_only=True):
     """This says whose files were deleted with ``job purge``."""
     lacks_last_files: bool = False
     """An attempt has ended, and not all of its files are among these."""
+    lacks_them_for_good: bool = False
+    """The missing files cannot be saved, so waiting does not bring them."""
     next_cursor: str | None = None
 
 

@@ -149,6 +149,8 @@ class Origin(Reply, frozen=True, kw_only=True):
     """The attempt that has written it, if there were several and the file's time tells which."""
     is_in_live_volume: bool = False
     """The job could write there at the time. So could others, and hostd cannot tell which did."""
+    is_purged: bool = False
+    """The files of this job or task were deleted with ``job purge``, and this one with them."""
 
 
 class OriginList(Reply, frozen=True, kw_only=True):

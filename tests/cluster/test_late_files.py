@@ -67,6 +67,7 @@ def test_a_file_that_can_never_fit_holds_up_no_other_and_its_job_is_no_success()
         got = lab.try_ctl("job", "get", job, "--wait", "--to", "back")
         assert got.returncode != 0
         assert "cannot be saved" in got.stderr
+        assert "ask an admin for the others" in got.stderr
         assert [each.name for each in (lab.work / "back").iterdir()] == ["table.csv"]
         assert lab.api("GET", f"/jobs/{job}")["state"] == "failed"
         assert lab.try_ctl("cluster", "check").returncode != 0

@@ -83,6 +83,16 @@ def test_a_download_that_began_before_a_purge_of_files_cannot_go_on(lab):
         lab.api("POST", f"/jobs/{job}/files/batch?save={save}", {"paths": ["key.txt"]})
 
 
+def test_origin_says_that_the_files_of_a_job_are_purged(lab):
+    job = ended_job(lab, 1, "echo traced > traced.txt")
+    (copy := lab.work / "copy.txt").write_text("traced\n")
+    assert "purged" not in lab.try_ctl("origin", str(copy)).stderr
+
+    lab.ctl("job", "purge", "--files", job)
+
+    assert f"the files of {job} were purged" in lab.try_ctl("origin", str(copy)).stderr
+
+
 def test_a_download_of_an_earlier_attempt_cannot_go_on_after_its_purge(lab):
     job = ended_job(lab, 1, "head -c 9 /dev/urandom > model")
     lab.ctl("job", "rerun", job)

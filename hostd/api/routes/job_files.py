@@ -63,6 +63,7 @@ async def list_job_files(
         saved = await job_files.saved_layers(job, index, path)
     lag = unsaved_text(unsaved) or await job_files.lag(job)
     is_lacking = lacks_last_files(unsaved) if unsaved else bool(lag and job.status.ended_at_us)
+    coming = [each for each in unsaved if not each.state.is_lasting]
     lease = lease_of(job, saved)
     is_leased = "lease" in request.query and not is_state_only and await leases.renew(lease)
     found = []
@@ -89,6 +90,7 @@ async def list_job_files(
         unsaved=lag,
         purged=purged,
         lacks_last_files=is_lacking,
+        lacks_them_for_good=lacks_last_files(unsaved) and not lacks_last_files(coming),
         leased_save=lease.name if is_leased else None,
     )
 

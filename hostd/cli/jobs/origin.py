@@ -69,6 +69,8 @@ def command(settings: Settings, file: str) -> None:
     if any(each["is_in_live_volume"] for each in found["items"]):
         text = "any work that had the live volume mounted at that time may have written the file"
         print(f"note: {text}", file=sys.stderr)
+    for each in dict.fromkeys(each["id"] for each in found["items"] if each["is_purged"]):
+        print(f"note: the files of {each} were purged, and this one with them", file=sys.stderr)
     if not found["is_complete"]:
         print(f"warning: there may be more: {incomplete}", file=sys.stderr)
 

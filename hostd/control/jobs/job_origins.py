@@ -163,7 +163,10 @@ class JobOrigins:
         if shared is not None and shared.id == file.volume_id:
             own = file._replace(volume_id="")
             origin = await self._origin(job, own, None)
-            return replace(origin, id=job.id, state=job.status.state, rank=None)
+            return replace(origin, id=job.id, state=job.status.state, rank=None, is_purged=False)
+        purged = (
+            {} if file.volume_id else await self.store.job_actions.purged(job.id, file.position)
+        )
         origin = Origin(
             id=job.task_id(file.position),
             name=job.name,
@@ -175,6 +178,7 @@ class JobOrigins:
             rank=file.rank if job.terms.nodes > 1 and not is_live else None,
             is_in_live_volume=is_live,
             attempt=await self._writer_of(file),
+            is_purged=bool(purged),
         )
         if file.is_doubtful:
             return replace(origin, id=job.id, state=job.status.state, attempt=None)

@@ -1033,6 +1033,7 @@ class JobFileList(TypedDict):
     unsaved: str
     purged: str
     lacks_last_files: bool
+    lacks_them_for_good: bool
     next_cursor: str | None
 
 class JobInfo(TypedDict):
@@ -1347,6 +1348,7 @@ class Origin(TypedDict):
     rank: int | None
     attempt: int | None
     is_in_live_volume: bool
+    is_purged: bool
 
 class OriginList(TypedDict):
     digest: str

@@ -51,6 +51,7 @@ class _SavedFiles(list[JobFile]):
     unsaved = ""
     purged = ""
     lacks_last_files = False
+    lacks_them_for_good = False
     tags: Mapping[str, str] = MappingProxyType({})
 
 
@@ -75,9 +76,10 @@ class Listing(NamedTuple):
     def check_complete(self) -> None:
         """Raise ConflictError if the job's command has ended, and its last files are missing."""
         if isinstance(self.files, _SavedFiles) and self.files.lacks_last_files:
-            raise ConflictError(
-                self.unsaved, hint="these are the files saved so far; get them again later"
-            )
+            hint = "these are the files saved so far; get them again later"
+            if self.files.lacks_them_for_good:
+                hint = "these are the files that could be saved; ask an admin for the others"
+            raise ConflictError(self.unsaved, hint=hint)
 
 
 def job_file(each: replies.JobFile) -> JobFile:
@@ -113,6 +115,7 @@ def listing(
     files.unsaved = found["unsaved"]
     files.purged = found["purged"]
     files.lacks_last_files = found["lacks_last_files"]
+    files.lacks_them_for_good = found["lacks_them_for_good"]
     return Listing(files, found["saved_at_us"], found["state"], found["is_stopping"])
 
 

@@ -32,6 +32,7 @@ class Host:
         items = [self.record(path) for path in (*self.links, *self.files)]
         reply = {"items": items, "state": "succeeded", "saved_at_us": 1, "is_stopping": False}
         reply |= {"unsaved": "", "lacks_last_files": False, "purged": ""}
+        reply |= {"lacks_them_for_good": False}
         reply |= {"submitted_at_us": THEN_NS // 1000 - 3600 * 10**6}
         return json.dumps(reply | {"leased_save": None}).encode()
 
