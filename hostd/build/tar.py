@@ -17,6 +17,7 @@ from hostd.build import sparse
 from hostd.build.compression import Readable
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
+from hostd.shared.file_names import quoted
 from hostd.shared.limits import HOLE_BYTES_MAX
 
 BLOCK = 512
@@ -96,7 +97,7 @@ class Reader:
                 records, extended = {**common, **extended}, {}
                 _apply(member, records)
                 if member.size < 0:
-                    raise InvalidError(f"archive is damaged: {member.name[:80]!r} is too short")
+                    raise InvalidError(f"archive is damaged: {quoted(member.name)} is too short")
                 if member.kind in _FILES:
                     self._left, self._padding = member.size, -member.size % BLOCK
                     if records or member.kind == _OLD_SPARSE:
@@ -150,7 +151,7 @@ class Reader:
         if self.hole_bytes > HOLE_BYTES_MAX:
             raise InvalidError(
                 f"archive has more than {HOLE_BYTES_MAX >> 20} MiB of holes in sparse files",
-                hint=f"leave out {member.name[:80]!r}, of {size >> 20} MiB",
+                hint=f"leave out {quoted(member.name)}, of {size >> 20} MiB",
             )
 
     def _old_sparse_numbers(self, header: bytes) -> list[int]:
@@ -259,7 +260,7 @@ def _number(field: bytes) -> int:
     try:
         return int(text, 8) if text.strip(b" ") else 0
     except ValueError:
-        raise InvalidError(f"archive is damaged: {field!r} is no number") from None
+        raise InvalidError(f"archive is damaged: {quoted(field)} is no number") from None
 
 
 def _records(data: bytes) -> dict[bytes, bytes]:
@@ -298,7 +299,7 @@ def _apply(member: Member, records: dict[bytes, bytes]) -> None:
             elif key.startswith(_XATTR):
                 member.xattrs[key[len(_XATTR) :]] = value
         except ValueError:
-            raise InvalidError(f"archive is damaged: {key!r} is {value[:40]!r}") from None
+            raise InvalidError(f"archive is damaged: {quoted(key)} is {quoted(value)}") from None
 
 
 # --- writing --------------------------------------------------------------------------------------

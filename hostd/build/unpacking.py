@@ -25,6 +25,7 @@ from hostd.fs.behind import BLOB_BYTES_MAX, WriteBehind
 from hostd.fs.erofs_format import INLINE_MAX, NAME_MAX
 from hostd.fs.tree import too_deep
 from hostd.fs.unpacked.entries import NO_NAMES, WHITEOUT, Entry, too_many_names, tree_of
+from hostd.shared.file_names import quoted
 from hostd.shared.limits import IMAGE_LISTING_BYTES_MAX, IMAGE_NAMES_MAX, TREE_DEPTH_MAX
 
 SMALL_MAX = BLOB_BYTES_MAX
@@ -150,7 +151,7 @@ class ArchiveReader:
             return Entry(above, name, self._file(member, cas, blobs))
         target = member.target if member.kind == tar.SYMLINK else b""
         if member.kind == tar.SYMLINK and (not target or b"\0" in target):
-            raise InvalidError(f"archive has a link without a target: {member.name[:80]!r}")
+            raise InvalidError(f"archive has a link without a target: {quoted(member.name)}")
         mode = _KINDS[member.kind] | (0o777 if target else member.mode)
         node = Node(mode=mode, target=target, size=len(target), **_attributes(member))
         return Entry(above, name, node)
@@ -186,17 +187,17 @@ def _split(name: bytes) -> tuple[bytes, bytes]:
     """Directory and name, without slashes at the ends and without ``.``."""
     names = [part for part in name.split(b"/") if part not in (b"", b".")]
     if b".." in names:
-        raise InvalidError(f"archive names {name[:80]!r}: a path with .. in it")
+        raise InvalidError(f"archive names {quoted(name)}: a path with .. in it")
     if len(names) > TREE_DEPTH_MAX + 1:
         raise too_deep(name)
     if any(len(part) > NAME_MAX for part in names) or b"\0" in name:
-        raise InvalidError(f"archive names {name[:80]!r}, which is no path of an image")
+        raise InvalidError(f"archive names {quoted(name)}, which is no path of an image")
     return (b"/".join(names[:-1]), names[-1]) if names else (b"", b"")
 
 
 def _attributes(member: tar.Member) -> dict[str, Any]:
     if not (0 <= member.uid < 2**32 - 1 and 0 <= member.gid < 2**32 - 1):
-        raise InvalidError(f"{member.name[:80]!r} has owner {member.uid}:{member.gid}")
+        raise InvalidError(f"{quoted(member.name)} has owner {member.uid}:{member.gid}")
     xattrs = member.xattrs and {
         name: value
         for name, value in member.xattrs.items()

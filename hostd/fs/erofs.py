@@ -67,6 +67,7 @@ from hostd.fs.erofs_format import (
 )
 from hostd.fs.tree import Node, Tree
 from hostd.ids import Digest
+from hostd.shared.file_names import quoted
 
 _DIRECTORY_TYPE: Final = FILE_TYPES[stat.S_IFDIR]
 _STRUCTS_MAX: Final = 512
@@ -458,7 +459,7 @@ def check_names(names: dict[bytes, Node]) -> None:
     """Raise InvalidError unless a directory can have these names."""
     for name in names:
         if not 0 < len(name) <= NAME_MAX or b"/" in name or b"\0" in name or name in (b".", b".."):
-            raise InvalidError(f"{name!r} cannot be the name of a file")
+            raise InvalidError(f"{quoted(name)} cannot be the name of a file")
 
 
 def block_starts(names: list[bytes]) -> list[int]:

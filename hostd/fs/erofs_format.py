@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from hostd.errors import InvalidError
 from hostd.fs.tree import Node
 from hostd.ids import Digest
+from hostd.shared.file_names import quoted
 
 BLOCK: Final = 4096
 BLOCK_BITS: Final = 12
@@ -103,7 +104,7 @@ def xattr_entry(name: bytes, value: bytes) -> bytes:
             number, rest = candidate, name[len(prefix) :]
     if not number or len(rest) > NAME_MAX or len(value) > XATTR_VALUE_MAX:
         raise InvalidError(
-            f"attribute {name!r} with {len(value)} bytes does not fit an index",
+            f"attribute {quoted(name)} with {len(value)} bytes does not fit an index",
             hint=f"known: user., trusted., security., ACLs; up to {XATTR_VALUE_MAX} bytes",
         )
     entry = XATTR_ENTRY.pack(len(rest), number, len(value)) + rest + value
@@ -142,7 +143,7 @@ def _xattrs(node: Node) -> bytes:
     entries = []
     for name in sorted(node.xattrs):
         if name.startswith(OVERLAY):
-            raise InvalidError(f"attribute {name!r} belongs to overlayfs, not to an image")
+            raise InvalidError(f"attribute {quoted(name)} belongs to overlayfs, not to an image")
         entries.append(xattr_entry(name, node.xattrs[name]))
     return b"".join(entries)
 

@@ -24,6 +24,7 @@ import msgspec
 
 from hostd.errors import InvalidError
 from hostd.ids import Digest
+from hostd.shared.file_names import quoted
 from hostd.shared.limits import TREE_DEPTH_MAX
 
 SYMLINKS_MAX = 40
@@ -181,7 +182,9 @@ class Tree:
                 continue
             followed += 1
             if followed > SYMLINKS_MAX:
-                raise InvalidError(f"{path!r} goes through more than {SYMLINKS_MAX} symbolic links")
+                raise InvalidError(
+                    f"{quoted(path)} goes through more than {SYMLINKS_MAX} symbolic links"
+                )
             if node.target.startswith(b"/"):
                 del done[:], nodes[1:]
             left.extend(node.target.split(b"/")[::-1])
@@ -260,7 +263,9 @@ def place(root: Node, path: bytes, node: Node) -> None:
         if child is None:
             child = parent.children[name] = _ON_THE_WAY.replace(children={})
         if not child.is_dir:
-            raise InvalidError(f"{path!r} leads through {name!r}, which is not a directory")
+            raise InvalidError(
+                f"{quoted(path)} leads through {quoted(name)}, which is not a directory"
+            )
         parent = child
     before = parent.children.get(names[-1])
     if before is not None and before.is_dir and node.is_dir and not node.children:

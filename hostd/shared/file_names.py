@@ -11,6 +11,7 @@ Every container's start loads it, so it imports ``re`` only for the rare names t
 from __future__ import annotations
 
 _ESCAPE = rb"\\x(5c|[89a-f][0-9a-f])"
+_QUOTED_BYTES = 80
 
 
 def spell(path: bytes | str) -> str:
@@ -22,6 +23,12 @@ def spell(path: bytes | str) -> str:
 
         path = re.sub(_ESCAPE, rb"\\x5cx\1", path)
     return path.decode(errors="backslashreplace")
+
+
+def quoted(path: bytes) -> str:
+    """Return the beginning of a name from untrusted input, in quotes and safe for a terminal."""
+    text = spell(path[:_QUOTED_BYTES]) + "…" * (len(path) > _QUOTED_BYTES)
+    return "'" + "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text) + "'"
 
 
 def unspell(path: str) -> bytes:

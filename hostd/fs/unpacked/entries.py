@@ -15,6 +15,7 @@ import msgspec
 
 from hostd.errors import InvalidError
 from hostd.fs.tree import Node, Tree, directory, place, too_deep, whiteout
+from hostd.shared.file_names import quoted
 from hostd.shared.limits import TREE_DEPTH_MAX
 
 WHITEOUT: Final = b".wh."
@@ -101,7 +102,8 @@ class _TreeBuilder:
         if node is None or node.is_dir or node.is_whiteout:
             target = above + b"/" + name
             raise InvalidError(
-                f"archive links {link[:80]!r} to {target[:80]!r}, which is no file that came before"
+                f"archive links {quoted(link)} to {quoted(target)},"
+                " which is no file that came before"
             )
         return node
 
@@ -116,7 +118,7 @@ class _TreeBuilder:
         elif not name.startswith(WHITEOUT * 2):
             hidden = name[len(WHITEOUT) :]
             if hidden in NO_NAMES:
-                raise InvalidError(f"archive hides {hidden!r}, which is no name")
+                raise InvalidError(f"archive hides {quoted(hidden)}, which is no name")
             # A whiteout is about the layers below, never about this one.
             if hidden not in parent.children:
                 self._count_name()
@@ -155,14 +157,14 @@ class _TreeBuilder:
             if child is not None and stat.S_ISLNK(child.mode):
                 resolved = Tree(self.root).resolve(path)[1:]
                 if resolved == path:
-                    raise InvalidError(f"archive leads through {name[:80]!r}, a link to itself")
+                    raise InvalidError(f"archive leads through {quoted(name)}, a link to itself")
                 return self._directory(resolved)
             if child is None:
                 self._count_name()
             if child is None or child.is_whiteout:
                 child = node.children[name] = directory(implicit=True, opaque=child is not None)
             if not child.is_dir:
-                raise InvalidError(f"archive has files below {name[:80]!r}, which is a file")
+                raise InvalidError(f"archive has files below {quoted(name)}, which is a file")
             node = child
         self._directories[path] = node, len(names)
         return node, len(names)

@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from hostd.sdk.platform.names import Disk, LocalNames
-from hostd.shared.file_names import as_spelled, spell, unspell
+from hostd.shared.file_names import as_spelled, quoted, spell, unspell
 
 PARTS = [b"\\", b"x", b"5c", b"e9", b"\\xc3", b"\\xa9", b"\xe9", b"\xc3", b"\xa9", b"/"]
 
@@ -39,3 +39,15 @@ def test_a_disk_that_needs_unicode_gets_the_spellings_with_a_warning(tmp_path):
         r"caf\x5cxe9",
     ]
     assert len(said) == 2
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [
+        ("é/a b".encode(), "'é/a b'"),
+        (b"\xe9\x1b[2J\n", r"'\xe9\x1b[2J\n'"),
+        (b"a" * 81, f"'{'a' * 80}…'"),
+    ],
+)
+def test_a_quoted_name_is_readable_and_cannot_steer_a_terminal(name, shown):
+    assert quoted(name) == shown
