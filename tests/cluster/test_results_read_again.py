@@ -65,12 +65,18 @@ def test_a_run_is_marked_until_its_files_are_read_also_after_a_restart(lab):
 
 
 @pytest.mark.long
-def test_a_lost_attempt_gets_its_saved_numbers_and_a_warning(lab):
+@pytest.mark.parametrize("is_start_reported", [True, False])
+def test_a_lost_attempt_gets_its_saved_numbers_and_a_warning(lab, is_start_reported):
     script = "[ $HOSTD_ATTEMPT = 2 ] || { echo step 7 loss 0.5 | tee a.log; sleep 600; }"
     job = lab.job(1, script).strip()
     wait_for("its line", lambda: "loss" in lab.ctl("logs", job))
-    with lab.switched_off(1, is_power_cut=False):
-        pass
+    with (
+        lab.switched_off(1, is_power_cut=False),
+        closing(sqlite3.connect(lab.host(1).data_dir / "state.db")) as db,
+        db,
+    ):
+        if not is_start_reported:  # A command can print before the state has its start.
+            db.execute("UPDATE job_attempts SET began_at_us = 0 WHERE job_id = ?", (job,))
     wait_for("its end", lambda: lab.api("GET", f"/jobs/{job}")["ended_at_us"])
     run = when_read(lab, job)
     assert run["metrics"]["loss"]["last_step"] == 7

@@ -88,7 +88,7 @@ class FilePurges:
         indexes = parse_array(row.terms.array).indexes if position is None else [position]
         for part in batched(indexes, TASKS_AT_ONCE, strict=False):
             for each in await self.store.jobs.attempts(row.id, part[0], last=part[-1], limit=-1):
-                if each.began_at_us:
+                if each.may_have_run:
                     yield each
 
     async def _finish_results(self, found: Found) -> None:

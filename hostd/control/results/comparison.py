@@ -289,7 +289,7 @@ class Comparisons:
         """Have unfinished results read to their end, and mark the run if that takes a while."""
         results = file.head.outline
         if request.reread_until_s is None:
-            if attempt.began_at_us and not (results.is_whole or SAVED_DATA in results.read_from):
+            if attempt.may_have_run and not (results.is_whole or SAVED_DATA in results.read_from):
                 run.is_incomplete = True
             return file
         work = await self.rereader.request(run.row, attempt, results)

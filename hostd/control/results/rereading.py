@@ -83,8 +83,7 @@ class Rereader:
         self, job: JobRow, attempt: JobAttemptRow, results: Results
     ) -> Rereading | None:
         """Have an attempt's stored results finished. Return None if nothing is left to read."""
-        has_run = attempt.began_at_us and attempt.ended_at_us
-        if results.is_whole or not has_run:
+        if results.is_whole or not (attempt.may_have_run and attempt.ended_at_us):
             return None
         work = self._open.get(attempt.container_id) or await self._find(job, attempt)
         if set(work.sources()) <= set(results.read_from):

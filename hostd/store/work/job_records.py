@@ -124,6 +124,11 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     """Somebody has rerun its task since the first attempt. Only ``open_on`` gives this too."""
 
     @property
+    def may_have_run(self) -> bool:
+        """Whether its command has started, or its host was lost before it could report that."""
+        return self.began_at_us > 0 or self.outcome == "lost"
+
+    @property
     def kind(self) -> AllocationKind:
         """The kind of its work. A single attempt (``attempt_orders.py``) is its own work."""
         if self.job_id != self.container_id:
