@@ -7,7 +7,9 @@ point. So a spike stays visible, and the first, last, lowest and highest values 
 from __future__ import annotations
 
 import math
+from itertools import batched
 from operator import itemgetter
+from struct import Struct
 from typing import Final
 
 import msgspec
@@ -25,6 +27,8 @@ RECENT_MIN: Final = 10
 Point = tuple[int, float, float]
 """Its number in the series, its step and its value."""
 _value = itemgetter(2)
+_BUCKET: Final = Struct("<qddqddd")
+"""The lowest point, the highest point, and the sum of the values."""
 
 
 def recent_count(count: int) -> int:
@@ -40,14 +44,17 @@ class Series(msgspec.Struct):
     first: Point
     last: Point
     """It is in no bucket yet, because a progress bar may still correct it."""
+    packed: bytearray = msgspec.field(default_factory=bytearray)
+    """The full buckets. As objects, those of a wide table would take megabytes for each task."""
     buckets: list[tuple[Point, Point]] = []
+    """The buckets that follow those. They are packed when a further one begins."""
     bucket_size: int = 1
     filled: int = 0
     """How many points the buckets stand for."""
     nan_step: float | None = None
     """The first step whose value was NaN or infinite."""
     sums: list[float] = []
-    """The sum of the values of each bucket."""
+    """The sum of the values of each of ``buckets``."""
     first_epoch: float | None = None
     period: float = 0
     is_partial: bool = False
@@ -82,14 +89,21 @@ class Series(msgspec.Struct):
             elif point[2] > high[2]:
                 self.buckets[-1] = (low, point)
         else:
-            if len(self.buckets) == BUCKETS_MAX:
-                pairs = zip(self.buckets[::2], self.buckets[1::2], strict=True)
-                self.buckets = [(min(a + b, key=_value), max(a + b, key=_value)) for a, b in pairs]
-                self.sums = [a + b for a, b in zip(self.sums[::2], self.sums[1::2], strict=True)]
-                self.bucket_size *= 2
-            self.sums.append(point[2])
-            self.buckets.append((point, point))
+            for (low, high), total in zip(self.buckets, self.sums, strict=True):
+                self.packed += _BUCKET.pack(*low, *high, total)
+            if len(self.packed) == BUCKETS_MAX * _BUCKET.size:
+                self._merge_pairs()
+            self.sums = [point[2]]
+            self.buckets = [(point, point)]
         self.filled += 1
+
+    def _merge_pairs(self) -> None:
+        merged = bytearray()
+        for a, b in batched(_BUCKET.iter_unpack(self.packed), 2, strict=True):
+            points = a[:3], a[3:6], b[:3], b[3:6]
+            merged += _BUCKET.pack(*min(points, key=_value), *max(points, key=_value), a[6] + b[6])
+        self.packed = merged
+        self.bucket_size *= 2
 
     def recent_mean(self) -> float:
         """Return the mean of the last points, which are whole buckets."""
@@ -97,7 +111,8 @@ class Series(msgspec.Struct):
         total = self.last[2]
         count = 1
         size = self.filled % self.bucket_size or self.bucket_size
-        for each in reversed(self.sums):
+        sums = [each[6] for each in _BUCKET.iter_unpack(self.packed)] + self.sums
+        for each in reversed(sums):
             if count >= wanted:
                 break
             total += each
@@ -108,6 +123,8 @@ class Series(msgspec.Struct):
     def points(self) -> list[Point]:
         """Return the finite points that are kept, in their order."""
         kept = {self.first, self.last}.union(*self.buckets)
+        for each in _BUCKET.iter_unpack(self.packed):
+            kept.update((each[:3], each[3:6]))
         return sorted(each for each in kept if math.isfinite(each[2]))
 
 
