@@ -7,7 +7,15 @@ import sys
 import threading
 from typing import Any, TextIO, cast
 
-import structlog
+# Wherever these are installed, structlog imports them for features that this log does not use. They
+# take 5 MB in each process of a host.
+_HIDDEN = [name for name in ("rich", "greenlet") if name not in sys.modules]
+sys.modules.update(dict.fromkeys(_HIDDEN))  # type: ignore[arg-type]
+try:
+    import structlog
+finally:
+    for _name in _HIDDEN:
+        del sys.modules[_name]
 
 
 class _Writer:
