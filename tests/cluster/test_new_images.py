@@ -96,12 +96,16 @@ def test_a_running_job_goes_on_with_a_new_image_when_its_host_stays_away():
     with SmallLab(3) as lab:
         wait_until_settled(lab)
         slow_links(lab, 2)
+        lab.throttle(1, 2)  # On a busy machine, another host may lead and build by now.
         script = "echo begun; [ $HOSTD_ATTEMPT = 1 ] && sleep 9999; cat /mark"
         job = submit(lab, "sh", "-c", script, megabytes=60)
         wait_for("the first attempt", lambda: "begun" in lab.ctl("logs", job))
         lost = job_of(lab, job)["image_id"]
-        with lab.switched_off(1, is_power_cut=False):
+        numbers = {lab.id(number): number for number in (1, 2, 3)}
+        holder = numbers[job_of(lab, job)["attempts"][0]["host_id"]]
+        with lab.switched_off(holder, is_power_cut=False):
             slow_links(lab, None)
+            lab.throttle(1, None)
             assert_built_again(lab, job, lost)
 
 
