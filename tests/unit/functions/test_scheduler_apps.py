@@ -69,6 +69,19 @@ async def test_other_apps_are_not_touched(one: ClusterOfOne) -> None:
     assert one.sink.results(call) == [(0, "ok")]
 
 
+async def test_more_than_a_thousand_apps_are_listed_and_served(one: ClusterOfOne) -> None:
+    functions, app_ids = [], []
+    for _ in range(1_100):
+        functions.append(one.function())
+        app_ids.append(one.app_id)
+    assert [each.id for each in one.scheduler.apps()] == app_ids[::-1]
+    for function in (functions[0], functions[-1]):
+        container = one.container(function)
+        call = one.call(function, b"x", kind="unary")
+        container.answer()
+        assert one.sink.results(call) == [(0, "ok")]
+
+
 # --- logs ---
 
 
