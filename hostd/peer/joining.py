@@ -105,7 +105,8 @@ class Pending(msgspec.Struct, frozen=True, kw_only=True):
 def parse_address(text: str) -> tuple[str, int]:
     """``host``, ``host:port`` or ``[v6]:port``; the port is 7901 by default."""
     name, colon, port = text.rpartition(":")
-    if not colon or not port.isdigit() or (":" in name and not name.endswith("]")):
+    is_port = port.isdecimal() and len(port) <= 5
+    if not colon or not is_port or (":" in name and not name.endswith("]")):
         return text.strip("[]"), PORT
     return name.strip("[]"), int(port)
 

@@ -7,7 +7,6 @@ secret. The state keeps the id and the secret's hash; the token itself is shown 
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import secrets
 from dataclasses import dataclass
@@ -48,7 +47,7 @@ class JoinToken:
             )
         try:
             pin = base64.b32decode(parts[1].upper() + "=" * (-len(parts[1]) % 8))
-        except binascii.Error:
+        except ValueError:
             pin = b""
         if len(pin) != hashlib.sha256().digest_size:
             raise InvalidError("join token is damaged: its first part is not a key hash")

@@ -199,6 +199,8 @@ def parse_toml(text: str, path: str) -> dict[str, Any]:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise InvalidError(f"{path} is not TOML: {error}") from None
+    except (RecursionError, ValueError):
+        raise InvalidError(f"{path} nests too deeply, or has a number that is too long") from None
 
 
 def is_private(path: Path) -> bool:

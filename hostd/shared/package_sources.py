@@ -87,7 +87,7 @@ def in_list(text: str) -> list[Source]:
 
 def lists_named_in(text: str) -> list[str]:
     """Return the files from which a package's build backend may take its dependencies."""
-    return list(dict.fromkeys(re.findall(r"[\w./-]+\.(?:txt|in|pip)\b", text)))
+    return list(dict.fromkeys(re.findall(r"(?<![\w./-])[\w./-]+\.(?:txt|in|pip)\b", text)))
 
 
 def in_possible_list(text: str) -> list[Source]:

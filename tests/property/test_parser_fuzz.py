@@ -14,17 +14,20 @@ from contextlib import closing, nullcontext
 from functools import partial
 from types import SimpleNamespace
 
+import cbor2
+import hpack
 import msgspec
 import pytest
 import zstandard
 from multidict import CIMultiDict
 
-from hostd.api import websocket
+from hostd.api import cbor, websocket
 from hostd.api.gateway.web_exchange import _small_response, small_request
 from hostd.api.routes.stream import split_body, split_message
 from hostd.build.dockerfile import parse
 from hostd.build.unpacking import unpack
-from hostd.errors import BlobCorruptError, DockerfileError, InvalidError
+from hostd.carrier.bodies import ChunkedBody
+from hostd.errors import BlobCorruptError, ConnectionError, DockerfileError, InvalidError
 from hostd.fs import CAS
 from hostd.fs.chunks import ChunkStore
 from hostd.fs.erofs import write_index
@@ -34,8 +37,13 @@ from hostd.fs.versions.patches import PatchStore, decode_layer
 from hostd.fs.volumes import empty_volume
 from hostd.runner.web import http1
 from hostd.runner.web import websocket as runner_websocket
+from hostd.runtime.network.cookie_filter import HTTP2Filter, _frames
+from hostd.runtime.oci.linker_cache import Entry, LinkerCache
 from hostd.sandbox import dns
-from tests.support.damage import damaged, outcomes
+from hostd.sandbox.proxy_requests import ProxyRequest
+from hostd.sandbox.site_proxy import Refusal
+from hostd.sdk.websocket import parse_head
+from tests.support.damage import DEPTH, damaged, nested, outcomes
 from tests.unit.api.test_stream_socket import CLOSE, CONTINUATION, PING, frame, ping
 
 pytestmark = pytest.mark.timeout(1_800)
@@ -229,3 +237,43 @@ async def test_dns_answers(monkeypatch):
         assert len(addresses) <= dns.ADDRESSES_MAX
         codes.add(code)
     assert {dns.NOERROR, dns.SERVFAIL} <= codes
+
+
+HEADERS = hpack.Encoder().encode([(":path", "/"), ("cookie", "a=b; c=d")])
+CACHE = LinkerCache((Entry(name=b"liba.so", path=b"/lib/liba.so", flags=0x303),), (b"v3",))
+FORMATS = {
+    "request to a sandbox's proxy": (
+        ProxyRequest.parse,
+        b"POST http://lab.example:80/a?b=[1] HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n",
+        Refusal,
+    ),
+    "answer to the client's WebSocket": (
+        parse_head,
+        b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket",
+        ConnectionError,
+    ),
+    "chunked body": (
+        lambda data: ChunkedBody().decode(data),
+        b"2;a=b\r\nab\r\n1\r\nc\r\n0\r\nA: b\r\n\r\n",
+        ValueError,
+    ),
+    "HTTP/2 headers": (
+        lambda data: HTTP2Filter().feed(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + data),
+        _frames(HEADERS, 0, 1),
+        ValueError,
+    ),
+    "cache of the linker": (LinkerCache.parse, CACHE.encode(), ValueError),
+    "CBOR": (cbor.as_json, cbor2.dumps({"a": [1, 0.5, b"b", {"c": None}]}), InvalidError),
+}
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_a_format_is_read_or_refused(name):
+    read, good, refusal = FORMATS[name]
+    assert outcomes([*damaged(good), *nested(good)], read, refusal) == {True, False}
+
+
+@pytest.mark.parametrize("level", [b"\x81", b"\x9f", b"\xa1\x61a", b"\xd8\x64"])
+def test_deeply_nested_cbor_is_refused(level):
+    with pytest.raises(InvalidError):
+        cbor.as_json(level * DEPTH + b"\0")

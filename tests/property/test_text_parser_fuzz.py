@@ -9,19 +9,32 @@ from pathlib import Path
 
 import pytest
 
+from hostd.agent.functions.blueprint import UnfitError
 from hostd.api.bodies.sizes import check_size
+from hostd.build import aptsources, mounts
 from hostd.build.dockerfile import parse
 from hostd.build.expansion import ExpansionError, expand
 from hostd.build.oci import decode_config, decode_manifest
+from hostd.build.permissions import parse_permissions
 from hostd.build.reference import parse_reference
+from hostd.cli.model.model_sources import parse_source
+from hostd.cloud.bootstrap.ssh import Login
+from hostd.control.notify.notify_targets import Target
 from hostd.control.results.settings_text import settings_in
 from hostd.errors import Error
 from hostd.functions import calendar
 from hostd.jobs import options
+from hostd.jobs.warm.python_command import parse_command
 from hostd.model.schedules import Schedule
+from hostd.peer.joining import parse_address
+from hostd.peer.token import VERSION, JoinToken
+from hostd.runner import text_decoding
+from hostd.runtime.network import open_addresses, resolver
+from hostd.sdk import dotenv
 from hostd.sdk.dockerignore import FilePatternMatcher
+from hostd.sdk.source import parse_toml
 from hostd.sdk.submission import job_ignore, job_script, job_sweep
-from hostd.shared import units
+from hostd.shared import package_sources, units
 from hostd.slurm import CommandError, batch_script, notation
 from tests.support import results
 from tests.support.damage import damaged, nested, outcomes
@@ -81,6 +94,33 @@ TEXTS = {
     "body": (lambda text: check_size(text.encode(), object), '{"a":[1,"]\\"",{}]}'),
     "settings as JSON": (settings_in, '{"lr": 0.1, "model": {"depth": [3]}}'),
     "settings as YAML": (settings_in, "lr: 0.1\nmodel:\n  depth: [3] # layers\n[part]\na = 'b'\n"),
+    "apt's lines": (aptsources.parse_lines, "deb [signed-by=/k,/l] http://lab.example/d a main\n"),
+    "apt's stanzas": (
+        aptsources.parse_deb822,
+        "Types: deb\nURIs: http://lab.example/d\nSuites: a b\nSigned-By:\n BEGIN PGP\n .\n k\n",
+    ),
+    "mount": (mounts.parse_options, 'type=cache,"target=/a,b",mode=0755,ro'),
+    "permissions": (parse_permissions, "u+rwX,go-w"),
+    "model": (parse_source, "volume:weights/a/b"),
+    "login": (Login.parse, "ada@[::1]:2222"),
+    "address of a host": (parse_address, "[::1]:7901"),
+    "join token": (JoinToken.parse, f"{VERSION}.{'a' * 52}.id.secret"),
+    "address to notify": (Target.parse, "https://lab.example:8443/hook?a=[1]"),
+    "open addresses": (open_addresses.parse, "10.0.0.0/8:80-90,lab.example:443"),
+    "resolv.conf": (resolver.parse, "nameserver 10.0.0.1\nnameserver ::1\nsearch a b\n"),
+    "Python's command": (lambda text: parse_command(["python", *text.split()]), "-uX dev -m a b"),
+    "requirements": (
+        lambda text: (package_sources.in_list(text), package_sources.lists_named_in(text)),
+        "-r a.txt\nb[c] @ git+https://lab.example/b@v1#subdirectory=d ; os_name=='posix'\n",
+    ),
+    "installers": (
+        package_sources.in_commands,
+        "pip install 'a @ https://lab.example/a.whl' git+ssh://git@lab.example/b && c # d",
+    ),
+    "pyproject.toml": (
+        lambda text: package_sources.in_document(parse_toml(text, "pyproject.toml")),
+        'dependencies=["a @ https://lab.example/a.zip"]\n[sources]\nb={git="https://lab.example/b"}',
+    ),
 }
 
 
@@ -94,6 +134,7 @@ def test_a_text_is_read_or_refused(name):
         Error,
         ExpansionError,
         CommandError,
+        UnfitError,
     )
 
 
@@ -101,6 +142,11 @@ FILES = {
     "table": (
         lambda path: (job_sweep.sweep_of([path]), job_sweep.row_of_units(path)),
         b'# runs\nlr;name\n0,1;"a;b"\n2;c\n3e1;d\n32,1;total\n',
+    ),
+    "variables": (dotenv.read, b'export A=1 # one\nB="${A}\\n${C:-c}"\n'),
+    "text in UTF-16": (
+        lambda path: text_decoding.decode(Path(path).read_bytes(), "file"),
+        "a = é\r\n".encode("utf-16"),
     ),
     "hostdignore": (
         lambda path: job_ignore.verdict(job_ignore.read_rules(path, "/"), "/a", is_directory=True),

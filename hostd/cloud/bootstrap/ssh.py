@@ -67,7 +67,8 @@ class Login:
         if not colon or (":" in host and not host.endswith("]")):
             host, port = place, str(PORT)
         host = host.removeprefix("[").removesuffix("]")
-        if not host or host.startswith("-") or not (port.isdecimal() and 0 < int(port) < 2**16):
+        is_port = port.isdecimal() and len(port) <= 5 and 0 < int(port) < 2**16
+        if not host or host.startswith("-") or not is_port:
             raise InvalidError(
                 f"{target!r} names no machine, expected user@machine",
                 hint="write USER@MACHINE, or USER@MACHINE:PORT",
