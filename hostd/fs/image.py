@@ -74,6 +74,9 @@ NODE_BYTES: Final = 500
 TREE_ENTRIES_MAX: Final = 100_000
 """Of whole trees kept in memory for the next build step, about 1.3 KiB each (measured); the last
 one stays even if it is larger."""
+ADDED_ENTRIES_MAX: Final = 10_000
+"""A volume that grows by more names at once is written as a stream, and its tree is not kept. The
+records of earlier trees would save little, and the new ones would enlarge the heap for good."""
 HUGE_ENTRIES: Final = 250_000
 """The index of a larger tree is written as a stream, without the records that would speed up the
 next one. A directory counts as ``DIRECTORY_ENTRIES`` further names, for its larger records."""
@@ -297,7 +300,7 @@ class ImageStore:
         ``added`` is the number of names by which it is about to grow.
         """
         entries = self.manifest(name).entries
-        is_large = entries + max(added, 0) > TREE_ENTRIES_MAX
+        is_large = entries + max(added, 0) > TREE_ENTRIES_MAX or added > ADDED_ENTRIES_MAX
         return is_large and self.open_index(name).inodes == entries + 1
 
     def check_index(self, name: ImageId) -> None:
