@@ -93,12 +93,15 @@ class RegistryAuth:
         wanted = {key: challenge[key] for key in ("service", "scope") if key in challenge}
         if self._credentials is not None and self._credentials[0] == REFRESHING_USER:
             # This is the OAuth 2 form of the token specification. It refuses with status 400 too.
-            wanted |= {"grant_type": "refresh_token", "refresh_token": self._credentials[1]}
-            form, refusals = wanted | {"client_id": "hostd"}, {400, 401, 403}
+            form = {"grant_type": "refresh_token", "refresh_token": self._credentials[1]}
+            form.update([*wanted.items(), ("client_id", "hostd")])
+            refusals = {400, 401, 403}
             answer, data = await self._client.request("POST", realm, data=form)
         else:
-            headers, refusals = self._basic(), {401, 403}
-            answer, data = await self._client.request("GET", realm, params=wanted, headers=headers)
+            refusals = {401, 403}
+            answer, data = await self._client.request(
+                "GET", realm, params=wanted, headers=self._basic()
+            )
         if answer.status in refusals:
             raise access_denied(self._reference)
         try:
