@@ -212,6 +212,8 @@ class Furnished:
             "POST /workspaces/{id}/files/batch": {"paths": []},
             "POST /workspaces/{id}/image": {"name": "hers"},
             "POST /models/chat": {"model": "none", "prompt": "hello"},
+            "POST /parse/command": {"text": "true"},
+            "POST /parse/variables": {"text": "A=1"},
             "POST /environments": {"name": "other"},
             "PATCH /functions/{id}/autoscaler": {"max_containers": 7},
             "POST /jobs": {"name": "new", "command": ["true"], "is_held": True, **image},

@@ -1,12 +1,13 @@
 // The shell: navigation, status line, keys, and which page an address means. Pages are loaded when they are opened.
 import { html, render, useEffect, useState } from "./vendor/preact.js";
-import { Failure } from "./lib/page.js";
+import { OpenQuestion } from "./lib/action.js";
+import { Failure, Revealed } from "./lib/page.js";
 import { connect } from "./lib/live.js";
 import { Navigation, PLACES } from "./lib/navigation.js";
-import { Notices } from "./lib/notices.js";
+import { Notes, Notices } from "./lib/notices.js";
 import { Palette, palette } from "./lib/palette.js";
 import { address, go, match } from "./lib/router.js";
-import { recall, who } from "./lib/session.js";
+import { recall, signInAgainWhenNeeded, who } from "./lib/session.js";
 import { Toasts } from "./lib/toast.js";
 import { applyTheme, Top } from "./lib/top.js";
 
@@ -95,14 +96,17 @@ document.addEventListener("keydown", (event) => {
 function App() {
   if (BEFORE_SIGN_IN.includes(address.value.pathname) || who.value === null) return html`<${CurrentPage} /><${Toasts} />`;
   return html`<a class="skip" href="#page">Skip to the page</a>
-    <${Navigation} /><${Top} /><${Notices} /><${CurrentPage} /><${Palette} places=${PLACES} /><${Toasts} />`;
+    <${Navigation} /><${Top} /><${Notices} /><${Notes} /><${CurrentPage} />
+    <${Palette} places=${PLACES} /><${OpenQuestion} /><${Revealed} /><${Toasts} />`;
 }
 
 async function start() {
   applyTheme();
   const known = !BEFORE_SIGN_IN.includes(location.pathname) && (await recall());
-  if (known) connect();
-  else if (!BEFORE_SIGN_IN.includes(location.pathname)) go(`/login?next=${encodeURIComponent(location.pathname + location.search)}`, { replace: true });
+  if (known) {
+    signInAgainWhenNeeded();
+    connect();
+  } else if (!BEFORE_SIGN_IN.includes(location.pathname)) go(`/login?next=${encodeURIComponent(location.pathname + location.search)}`, { replace: true });
   render(html`<${App} />`, document.body);
 }
 

@@ -57,7 +57,7 @@ async function start() {
   }
   if (workspace.state !== "running") {
     show(`Starting workspace ${workspace.name}`, html`<p role="status">${workspace.reason}</p>`);
-    await request("POST", "/start", undefined, WAIT_MS);
+    await request("POST", "/start", undefined, { timeoutMs: WAIT_MS });
   }
   if (tool[0] !== "terminal") return startServer(tool[0], tool[1]);
   document.title = `Terminal · ${workspace.name}`;

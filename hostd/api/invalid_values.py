@@ -49,7 +49,7 @@ _BOUNDS = {"<=": "at most", "<": "less than", ">=": "at least", ">": "more than"
 
 
 def invalid_request(error: Exception) -> InvalidError:
-    """Return the refusal for an error of msgspec."""
+    """Return the refusal for an error of msgspec. Its ``field`` lets a form show it in place."""
     found = re.fullmatch(
         r"Expected `[^`]+` (.+) - at (`key` in )?`\$\.(.+)`", str(error), re.DOTALL
     )
@@ -57,7 +57,8 @@ def invalid_request(error: Exception) -> InvalidError:
         place = re.sub(r"\[\.\.\.\]", "", found[3])
         field = re.sub(r"\[\d+\]", "", place).rpartition(".")[2]
         if demand := _demand(found[1], field):
-            return InvalidError(f"{'each key of ' if found[2] else ''}{place} must {demand}")
+            subject = f"each key of {place}" if found[2] else place
+            return InvalidError(f"{subject} must {demand}", field=place)
     return InvalidError(
         f"request: {error}", hint="GET /api/v1/openapi.json describes the public routes"
     )

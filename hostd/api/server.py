@@ -25,6 +25,7 @@ from hostd.api.bodies.checks import check_body
 from hostd.api.bodies.upload_admission import admit_upload
 from hostd.api.client_release import refuse_newer_client
 from hostd.api.heartbeats import send_heartbeats
+from hostd.api.kept_answers import KEPT_ANSWERS, KeptAnswers, answer_once
 from hostd.api.links.epoch import state_epoch
 from hostd.api.links.table import LINKS, Links
 from hostd.api.problems import answer_problems
@@ -84,6 +85,7 @@ def application(parts: Parts) -> web.Application:
         workspace_sync.commit_first,
         pass_on,
         keep_border,
+        answer_once,
         events.note_changes,
         owner_rules.keep_owners,
         admit_upload,
@@ -114,6 +116,7 @@ def application(parts: Parts) -> web.Application:
     app.on_response_prepare.append(bind(events.note_opening, parts))
     app[live.OPEN_WATCHES] = set()
     app[VIEWS] = {}
+    app[KEPT_ANSWERS] = KeptAnswers()
     app[image_files.TOTALS] = image_files.ImageTotals()
     app.on_shutdown.append(live.end_watches)
     app.on_shutdown.append(stream.close_streams)

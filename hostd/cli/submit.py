@@ -13,8 +13,7 @@ from hostd.cli.group import Command
 from hostd.cli.jobs.late_options import refuse_late_options
 from hostd.cli.jobs.submit_doubts import doubts
 from hostd.cli.jobs.submit_help import write_options
-from hostd.cli.jobs.submit_words import as_command
-from hostd.cli.jobs.unawaited import is_shell_script, refuse_unawaited_workers
+from hostd.cli.jobs.submit_words import as_command, is_shell_script
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import plain, size
 from hostd.cli.workspaces.submitting import default_workspace
@@ -24,6 +23,7 @@ from hostd.sdk.submission.job_draft import JobDraft
 from hostd.sdk.submission.job_options import GRACE_S, OPTIONS
 from hostd.sdk.submission.job_script import directives, find_script, has_sbatch_lines
 from hostd.sdk.waiting import finish
+from hostd.shared.unawaited import refuse_unawaited_workers
 
 _SCRIPT, _WRITTEN = "hostd.submit.script", "hostd.submit.written"
 """In the context's ``meta``: the script, and the ``ScriptOptions`` of its lines."""

@@ -28,12 +28,15 @@ def update_limits(engine: Engine, pool: Pool, update: AutoscalerUpdate) -> None:
     changes = {key: count and count // size for key, count in counts.items()}
     changes["scaledown_window_us"] = _microseconds(update.scaledown_window_s)
     given: dict[str, Any] = {key: value for key, value in changes.items() if value is not None}
+    if update.lifts_maximum:
+        given["max_containers"] = None
     limits = replace(pool.limits, **given)
     most = limits.max_containers
     if most is not None and limits.min_containers > most:
         raise InvalidError(
             f"min_containers would be {limits.min_containers * size} and max_containers"
-            f" {most * size} for {pool.name}"
+            f" {most * size} for {pool.name}",
+            field="min_containers" if "min_containers" in given else "max_containers",
         )
     pool.limits = limits
     if most is not None:

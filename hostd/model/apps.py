@@ -367,6 +367,8 @@ class AutoscalerUpdate(Record, frozen=True, kw_only=True):
     max_containers: Annotated[int, Meta(ge=1, le=10_000)] | None = None
     buffer_containers: Annotated[int, Meta(ge=0, le=10_000)] | None = None
     scaledown_window_s: Annotated[float, Meta(ge=2, le=3_600)] | None = None
+    lifts_maximum: bool = False
+    """The function may have any number of containers."""
 
 
 class FunctionStats(Reply, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ def test_phases_have_the_same_names_in_hostctl_and_the_web_ui():
 
 
 UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
-UNNOTED += ("/volumes/{id}/fits", "/volume-sync")
+UNNOTED += ("/volumes/{id}/fits", "/volume-sync", "/parse/")
 """Paths below /api/v1 that carry data, keep something alive, or are sent again and again."""
 
 

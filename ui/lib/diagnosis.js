@@ -38,7 +38,7 @@ function Stacks({ attempt }) {
     setReading(true);
     try {
       const path = `/containers/${attempt.container_id}/stacks`;
-      setText(textOf(await request("GET", path, undefined, STACKS_TIMEOUT_MS)));
+      setText(textOf(await request("GET", path, undefined, { timeoutMs: STACKS_TIMEOUT_MS })));
     } catch (error) {
       if (!(error instanceof APIError)) throw error;
       setText(`The stacks cannot be read: ${error.message}`);

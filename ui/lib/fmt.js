@@ -72,3 +72,6 @@ export function stepText(step) {
 
 /** As it would be typed. @param {string[]} words */
 export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");
+
+/** Return a clause of the API as a sentence. @param {string} text */
+export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;

@@ -1,100 +1,131 @@
-// The form that changes a job: one that has ended is queued again, and of one that runs only the limits can change.
-import { html, useState } from "../vendor/preact.js";
+// The form that changes a job. One that has ended is queued again, and of one that runs only the
+// limits can change.
+import { html } from "../vendor/preact.js";
 import { allows, lacks } from "./access.js";
 import { Action } from "./action.js";
 import { commandLine } from "./fmt.js";
-import { tellNotes } from "./jobs.js";
-import { whose } from "./owners.js";
+import { Field, parsed } from "./form.js";
+import { titleOfJob } from "./jobs.js";
+import { SizeField, sizeOptions, sizesOf } from "./size_fields.js";
 
-/** Splits a line as a shell does; the inverse of commandLine. What only a shell can do is refused. @param {string} line */
-export function wordsOf(line) {
-  const words = [];
-  let word = null;
-  for (const [all, single, double, escaped, space] of line.matchAll(/'([^']*)'|"((?:[^"\\]|\\.)*)"|\\(.)|(\s+)|./gs)) {
-    if (all === "'" || all === '"') throw new Error("A quotation in the command has no end");
-    if (/^[|&;<>$`]$/.test(all)) throw new Error(`No shell reads the ${all} in the command; write sh -c '…' around it`);
-    if (!space) word = (word ?? "") + (single ?? double?.replace(/\\(["\\$`])/g, "$1") ?? escaped ?? all);
-    else if (word != null) (words.push(word), (word = null));
-  }
-  if (word != null) words.push(word);
-  if (/^\w+=/.test(words[0] ?? "")) throw new Error(`${words[0]} belongs under Variables`);
-  return words;
-}
-
-/** @param {string} text */
-function variablesOf(text) {
-  return Object.fromEntries(text.split("\n").filter((line) => line.trim()).map((line) => {
-    const [, name, value] = /^\s*([^=]+)=(.*)$/.exec(line) ?? [];
-    if (!name) throw new Error("Write each variable as NAME=VALUE, on a line of its own");
-    return [name.trim(), value];
-  }));
-}
+/** @typedef {import("./form.js").Form} Form */
 
 /** @param {number} value */
-const short = (value) => String(Number(value.toPrecision(4)));
+const short = (value) => String(Number(value.toPrecision(6)));
 
-/** The job's options as the fields show them. @param {any} job @returns {Record<string, string>} */
+/** Return a command as it was typed, without the shell that hostd has added. @param {string[]} words */
+function lineOf(words) {
+  const shell = words.slice(0, -1).join(" ");
+  const isLine = shell === "sh -c" || shell === "sh -o pipefail -c";
+  const line = words.at(-1) ?? "";
+  // Whether a pipeline fails with any of its stages must not change by editing it.
+  const isPiped = line.replaceAll("||", "").includes("|");
+  return isLine && isPiped === shell.includes("pipefail") ? line : commandLine(words);
+}
+
+/** Return the job's options as the fields show them. @param {api.JobDetails} job */
 function fieldsOf(job) {
-  const [kind, number] = job.gpu[0]?.split(/[:@]/) ?? ["ANY", "0"];
+  const [kind, gpus] = job.gpu[0]?.split(/[:@]/) ?? ["ANY", "0"];
   return {
-    command: commandLine(job.command), gpus: number, kind: kind === "ANY" ? "" : kind, cpu: String(job.cpu), memory: job.memory_mib ? short(job.memory_mib / 1024) : "",
-    nodes: String(job.nodes ?? ""), hours: short(job.time_s / 3600), retries: String(job.retries), env: "",
+    command: lineOf(job.command),
+    gpus,
+    kind: kind === "ANY" ? "" : kind,
+    cpu: String(job.cpu),
+    memory: job.memory_mib ? short(job.memory_mib / 1024) : "",
+    nodes: String(job.nodes ?? ""),
+    hours: short(job.time_s / 3600),
+    retries: String(job.retries),
   };
 }
 
-/** Returns the JobUpdate for the fields that were edited. @param {any} job @param {Record<string, string>} edits */
-function updateOf(job, edits) {
-  const { command, gpus, kind, cpu, memory, nodes, hours, retries, env } = { ...fieldsOf(job), ...edits };
-  const shared = job.gpu[0]?.match(/@\d+$/)?.[0] ?? "";
-  const gpu = () => ({ gpu: Number(gpus) ? [`${kind.trim().toUpperCase() || "ANY"}:${Number(gpus)}${shared}`] : [] });
-  const parts = /** @type {Record<string, () => object>} */ ({
-    command: () => ({ command: wordsOf(command) }), gpus: gpu, kind: gpu, cpu: () => ({ cpu: Number(cpu) }), memory: () => ({ memory_mib: memory ? Math.round(Number(memory) * 1024) : null }),
-    nodes: () => ({ nodes: Number(nodes) }), hours: () => ({ time_s: Math.round(Number(hours) * 3600) }), retries: () => ({ retries: Number(retries) }), env: () => ({ env: variablesOf(env) }),
-  });
-  if (!job.ended_at_us && !Object.keys(edits).length) throw new Error("Nothing was changed");
-  return Object.assign({ rerun: !!job.ended_at_us }, ...Object.keys(edits).map((key) => parts[key]()));
+/** @param {Form} form */
+const changesGpus = ({ changed }) => changed.includes("gpus") || changed.includes("kind");
+
+/** @param {Form} form */
+const changedCounts = ({ changed }) => ["nodes", "retries"].filter((e) => changed.includes(e));
+
+/** Return the JobUpdate for the fields that were changed. @param {api.JobDetails} job @param {Form} form */
+async function updateOf(job, form) {
+  const { values, changed } = form;
+  /** @type {Record<string, unknown>} */
+  const update = { rerun: !!job.ended_at_us, ...sizesOf(form) };
+  for (const name of changedCounts(form)) update[name] = Number(values[name]);
+  if (changesGpus(form)) {
+    const memory = job.gpu[0]?.match(/@\d+$/)?.[0] ?? "";
+    const kind = values.kind.trim().toUpperCase() || "ANY";
+    update.gpu = Number(values.gpus) ? [`${kind}:${Number(values.gpus)}${memory}`] : [];
+  }
+  const program = changed.includes("command") ? await parsed("command", form, "command") : null;
+  const variables = values.env?.trim() ? await parsed("variables", form, "env") : null;
+  const env = { ...variables?.env, ...program?.env };
+  if (program) update.command = program.command;
+  if (Object.keys(env).length) update.env = env;
+  return update;
 }
 
-/** Returns the hostctl command that makes the same change. @param {any} job @param {Record<string, string>} edits */
-function commandOf(job, edits) {
-  const { command, gpus, kind, cpu, memory, nodes, hours, retries, env } = { ...fieldsOf(job), ...edits };
-  const gpu = ["--gpus", kind.trim() && Number(gpus) ? `${kind.trim()}:${gpus}` : gpus];
-  const flags = /** @type {Record<string, string[]>} */ ({
-    command: ["--command", command], gpus: gpu, kind: "gpus" in edits ? [] : gpu, cpu: ["--cpu", cpu], memory: memory ? ["--memory", `${memory}G`] : [], nodes: ["--nodes", nodes],
-    hours: ["--time", `${hours}h`], retries: ["--retries", retries], env: env.split("\n").filter((line) => line.trim()).flatMap((line) => ["--env", line.trim()]),
-  });
-  return commandLine(["hostctl", "job", job.ended_at_us ? "rerun" : "update", job.id, ...Object.keys(edits).flatMap((key) => flags[key])]);
+/** Return the hostctl command that makes the same change. @param {api.JobDetails} job @param {Form} form */
+function commandOf(job, form) {
+  const { values, changed } = form;
+  const words = ["hostctl", "job", job.ended_at_us ? "rerun" : "update", job.id];
+  words.push(...sizeOptions(form), ...changedCounts(form).flatMap((e) => [`--${e}`, values[e]]));
+  if (changesGpus(form)) {
+    const kind = Number(values.gpus) && values.kind.trim();
+    words.push("--gpus", kind ? `${kind}:${values.gpus}` : values.gpus);
+  }
+  if (changed.includes("command")) {
+    const isPlain = /^[\w@%+:,./ -]+$/.test(values.command);
+    words.push("--command", isPlain ? values.command : commandLine(["sh", "-c", values.command]));
+  }
+  // The values may be secrets, and the shell has them more safely than its history.
+  const names = [...(values.env ?? "").matchAll(/^(?:export +)?(\w+) *=/gm)];
+  return commandLine([...words, ...names.flatMap(([, name]) => ["--env", name])]);
 }
 
-/** @param {{job: any}} props job: its details */
+/** @param {api.JobDetails} job */
+function consequenceOf(job) {
+  const ofArray = job.array ? " All tasks of the array get the changes." : "";
+  const scope = job.id.includes("_") ? " Only this task gets the changes." : ofArray;
+  if (job.state === "running") return `While it runs, only these can change.${scope}`;
+  if (!job.ended_at_us) return `It keeps its id and goes on waiting.${scope}`;
+  return `It keeps its id, and begins with the files that it has written.${scope}`;
+}
+
+/** @param {{job: api.JobDetails}} props */
 export function ChangeJob({ job }) {
-  const [edits, setEdits] = useState(/** @type {Record<string, string>} */ ({}));
-  const [hasEnded, runs, isTask] = [!!job.ended_at_us, job.state === "running", job.id.includes("_")];
-  const shown = { ...fieldsOf(job), ...edits };
-  const bound = (/** @type {string} */ key) => ({ value: shown[key], onInput: (/** @type {any} */ e) => setEdits({ ...edits, [key]: e.target.value }) });
-  const number = (/** @type {string} */ label, /** @type {string} */ key, /** @type {object} */ more) => html`<label>${label} <input type="number" required min="0" step="any" ...${more} ...${bound(key)} /></label>`;
+  const hasEnded = !!job.ended_at_us;
+  const runs = job.state === "running";
   const hasCode = !runs && allows(job, "own");
-  const scope = isTask ? " Only this task gets the changes." : job.array ? " All tasks of the array get the changes." : "";
-  const thing = isTask ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`;
-  const consequence = runs ? "While it runs, only these can change."
-    : !hasEnded ? "It keeps its id and goes on waiting."
-    : "It keeps its id, and begins with the files that it has written.";
-  return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"} what=${`Change ${whose(job.owner, thing)}`} consequence=${consequence + scope} disabled=${lacks(job, "change")}
-    path=${`/jobs/${job.id}/update`} body=${() => updateOf(job, edits)} done=${`${job.name} is ${hasEnded ? "queued" : "changed"}`} after=${(/** @type {any} */ reply) => (setEdits({}), tellNotes(reply))}
-    command=${commandOf(job, edits)}>
-    ${!hasCode ? null : html`<label>Command <textarea class="mono" required rows="2" spellcheck=${false} ...${bound("command")}></textarea></label>`}
-    <div style=${{ display: "grid", gridTemplateColumns: "1fr 1fr", columnGap: "14px" }}>
-      ${runs ? null : html`${number(job.nodes ? "GPUs of each node" : "GPUs", "gpus", { max: 99, step: 1 })}<label>GPU type <input placeholder="any" ...${bound("kind")} /></label>
-        ${number("Cores", "cpu", { min: 0.001 })}${number("Memory in GiB", "memory", { required: !!job.memory_mib, placeholder: "default" })}${job.nodes ? number("Nodes", "nodes", { min: 1, step: 1 }) : null}`}
-      ${number("Time limit in hours", "hours", {})}${number("Retries", "retries", { max: 100, step: 1 })}
+  const whole = { type: "number", required: true };
+  const resources = html`
+    <${Field} name="gpus" label=${job.nodes ? "GPUs of each node" : "GPUs"} min="0" max="99"
+      ...${whole} />
+    <${Field} name="kind" label="GPU type" api="gpu" placeholder="any" />
+    <${SizeField} name="cpu" required />
+    <${SizeField} name="memory" required=${!!job.memory_mib} />
+    ${job.nodes && html`<${Field} name="nodes" label="Nodes" min="1" ...${whole} />`}`;
+  return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"}
+    what=${`Change ${titleOfJob(job)}`} consequence=${consequenceOf(job)}
+    disabled=${lacks(job, "change")} fields=${fieldsOf(job)} seen=${[runs, job.ended_at_us]}
+    needsChange=${!hasEnded} path=${`/jobs/${job.id}/update`}
+    body=${(/** @type {Form} */ form) => updateOf(job, form)}
+    command=${(/** @type {Form} */ form) => commandOf(job, form)}
+    done=${`${job.name} is ${hasEnded ? "queued" : "changed"}`}>
+    ${hasCode && html`<${Field} name="command" label="Command" class="mono" required rows="2" />`}
+    <div class="pairs">
+      ${!runs && resources}
+      <${SizeField} name="hours" required />
+      <${Field} name="retries" label="Retries" min="0" max="100" ...${whole} />
     </div>
-    ${!hasCode ? null : html`<label>Variables to set <textarea class="mono" rows="1" placeholder="NAME=VALUE" spellcheck=${false} ...${bound("env")}></textarea></label>`}
+    ${hasCode && html`<${Field} name="env" label="Variables to set" class="mono" rows="1"
+      placeholder="NAME=VALUE" />`}
   <//>`;
 }
 
-/** Deletes the files of an ended job or task. @param {{job: any}} props job: its details */
+/** Deletes the files of an ended job or task. @param {{job: api.JobDetails}} props */
 export function PurgeFiles({ job }) {
-  const thing = job.id.includes("_") ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`;
-  return html`<div class="toolbar"><${Action} text="Delete files" danger what=${`Delete the files of ${whose(job.owner, thing)}?`} disabled=${lacks(job, "own")}
-    consequence="Its numbers and its log stay. The files cannot be brought back." path=${`/jobs/${job.id}/purge-files`} after=${tellNotes} command=${`hostctl job purge --files ${job.id}`} /></div>`;
+  return html`<div class="toolbar"><${Action} text="Delete files" danger
+    what=${`Delete the files of ${titleOfJob(job)}?`} disabled=${lacks(job, "own")}
+    consequence="Its numbers and its log stay. The files cannot be brought back."
+    seen=${job.ended_at_us} path=${`/jobs/${job.id}/purge-files`}
+    command=${`hostctl job purge --files ${job.id}`} /></div>`;
 }

@@ -1,6 +1,6 @@
 // What pages show, kept fresh: one WebSocket says which topics changed, and what depends on them is asked for again.
 import { signal, useEffect, useState } from "../vendor/preact.js";
-import { request, socketURL } from "./api.js";
+import { isSignedOut, request, socketURL } from "./api.js";
 
 /**
  * @typedef {"state" | "work" | "metrics"} Topic
@@ -48,19 +48,33 @@ class Resource {
     this.users = 0;
     this.stale = true;
     this.busy = false;
+    this.asking = Promise.resolve();
     /** The next reply must be newer than this time of a notice. Infinity asks for one that no other page shares. */
     this.noticedUs = Infinity;
     this.shown = signal(/** @type {Shown} */ ({ data: undefined, error: undefined, at: 0, loading: true }));
   }
 
-  async refresh() {
-    if (this.busy) return void (this.stale = true);
+  refresh() {
+    if (this.busy) this.stale = true;
+    else this.asking = this.ask();
+  }
+
+  /** Wait for a reply that the host makes after this moment. */
+  async renew() {
+    this.noticedUs = Infinity;
+    const earlier = this.busy && this.asking;
+    this.refresh();
+    await earlier; // At its end, it begins the next request.
+    await this.asking;
+  }
+
+  async ask() {
     this.busy = true;
     this.stale = false;
     const headers = this.noticedUs < Infinity ? { "Hostd-Noticed": String(this.noticedUs) } : undefined;
     this.noticedUs = 0;
     try {
-      const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, undefined, headers));
+      const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, { headers }));
       this.shown.value = { data, error: undefined, at: Date.now(), loading: false };
     } catch (error) {
       // What was there stays, with its age, unless the person may no longer see it.
@@ -88,6 +102,12 @@ export function changed(topics, noticedUs = Infinity) {
     each.noticedUs = Math.max(each.noticedUs, noticedUs);
     if (each.users) each.refresh();
   }
+}
+
+/** Bring the state and the work that the page shows up to date, without waiting for a notice. */
+export function renewShown() {
+  const shown = [...resources.values()].filter((each) => each.users && each.topics.some((topic) => topic !== "metrics"));
+  return Promise.all(shown.map((each) => each.renew()));
 }
 
 function subscribe() {
@@ -132,7 +152,9 @@ async function look() {
   }
   if (connection.peek().state === "live") return;
   const answers = await fetch("/healthz", { signal: AbortSignal.timeout(LOOK_MS) }).then((reply) => reply.ok, () => false);
-  if (connection.peek().state !== "live") lost.value = answers ? NO_LEADER : "This host does not answer";
+  // A host also refuses the connection when the session has ended, which this request finds out.
+  if (answers) await request("GET", "/session", undefined, { timeoutMs: LOOK_MS }).catch(() => {});
+  if (connection.peek().state !== "live" && !isSignedOut.peek()) lost.value = answers ? NO_LEADER : "This host does not answer";
 }
 setInterval(look, LOOK_MS);
 document.addEventListener("visibilitychange", () => ((heard = Date.now()), subscribe()));

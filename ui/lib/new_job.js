@@ -1,55 +1,50 @@
-// The form that queues a shell command as a job.
-import { html, useState } from "../vendor/preact.js";
+// The form that queues a command as a job.
+import { html } from "../vendor/preact.js";
 import { Action } from "./action.js";
-import { request } from "./api.js";
 import { useAttachments } from "./attachments.js";
 import { commandLine } from "./fmt.js";
-import { useForm } from "./form.js";
-import { tellNotes } from "./jobs.js";
-import { useResource } from "./live.js";
-import { defaultImage, PLAIN_DEBIAN } from "./new_workspace.js";
-import { go } from "./router.js";
+import { Field, NAME, parsed } from "./form.js";
+import { PLAIN_DEBIAN, useImageChoice } from "./image_choice.js";
+import { SizeField, sizeOptions, sizesOf } from "./size_fields.js";
 
 const EXAMPLE = 'echo "hello from $(hostname)" | tee hello.txt';
 
 export function NewJob() {
-  /** @type {api.ImageInfo[]} */
-  const images = useResource("/images", "state").data?.items ?? [];
-  const names = images.flatMap((image) => image.names.slice(0, 1));
-  const { values, field } = useForm({ name: "hello", command: EXAMPLE, image: "", gpus: "0" });
+  const image = useImageChoice("Debian with Python", PLAIN_DEBIAN);
   const attached = useAttachments();
-  const [isBuilding, setBuilding] = useState(false);
-  const command = ["sh", "-c", values.command];
-  const gpus = Number(values.gpus);
 
-  async function submit() {
-    const chosen = images.find((image) => image.names[0] === values.image);
-    if (values.image && !chosen) throw new Error(`the image ${values.image} has been deleted`);
-    setBuilding(!chosen);
-    const gpu = gpus ? [`ANY:${gpus}`] : [];
-    const build = () => defaultImage(PLAIN_DEBIAN, { gpu }).finally(() => setBuilding(false));
-    const id = chosen?.id ?? (await build());
-    const wanted = { name: values.name, image_id: id, command, gpu, ...attached.wanted };
-    /** @type {api.JobDetails} */
-    const job = await request("POST", "/jobs", wanted);
-    tellNotes(job);
-    go(`/jobs/${job.id}`);
+  /** @param {import("./action.js").Attempt} attempt */
+  async function submit(attempt) {
+    const { form, key, send } = attempt;
+    const { name, gpus } = form.values;
+    const gpu = Number(gpus) ? [`ANY:${Number(gpus)}`] : [];
+    const program = await parsed("command", form, "command");
+    const wanted = { name, gpu, ...program, ...sizesOf(form), ...attached.wanted(form) };
+    const imageId = await image.idOf(attempt, { gpu });
+    // With an id of its own, even another leader knows a repeated submission.
+    return send("POST", "/jobs", { id: `fc-${key}`, image_id: imageId, ...wanted });
   }
 
-  const words = ["--name", values.name, ...attached.words];
-  if (values.image) words.push("--image", values.image);
-  if (gpus) words.push("--gpus", values.gpus);
-  return html`<${Action} text="New job" what="New job" run=${submit}
-    command=${`hostctl submit --no-files ${commandLine([...words, "--", ...command])}`}
+  /** @param {import("./form.js").Form} form */
+  function command(form) {
+    const { values } = form;
+    const words = ["--name", values.name, ...attached.words(form), ...sizeOptions(form)];
+    if (values.image) words.push("--image", values.image);
+    if (Number(values.gpus)) words.push("--gpus", values.gpus);
+    return `hostctl submit --no-files ${commandLine([...words, "--", values.command])}`;
+  }
+
+  return html`<${Action} text="New job" what="New job" run=${submit} command=${command}
+    fields=${{ name: "hello", command: EXAMPLE, gpus: "0" }} done="The job is queued"
+    opens=${(/** @type {api.JobDetails} */ job) => `/jobs/${job.id}`}
     consequence="To send your own code along, submit from a workspace or from your laptop.">
-    <label>Name <input required maxlength="64" ...${field("name")} /></label>
-    <label>Command <textarea class="mono" required rows="3" ...${field("command")} /></label>
-    <label>Image <select ...${field("image")}>
-      <option value="">Debian with Python</option>
-      ${names.map((name) => html`<option value=${name}>${name}</option>`)}
-    </select></label>
-    <label>GPUs <input type="number" required min="0" max="64" ...${field("gpus")} /></label>
+    <${Field} name="name" label="Name" required maxlength="64" ...${NAME} />
+    <${Field} name="command" label="Command" class="mono" required rows="3" />
+    ${image.field}
+    <div class="pairs">
+      <${Field} name="gpus" label="GPUs" api="gpu" type="number" required min="0" max="64" />
+      <${SizeField} name="cpu" /><${SizeField} name="memory" /><${SizeField} name="hours" />
+    </div>
     ${attached.fields}
-    ${isBuilding && html`<p role="status">Preparing the image.</p>`}
   <//>`;
 }

@@ -95,12 +95,17 @@ export function State({ state }) {
   return html`<span class=${`state ${tone}`}><span aria-hidden="true">${shape}</span> ${state}</span>`;
 }
 
-/** Something that is shown once, to be copied. @param {{title: string, text: string, done: () => void}} props text: empty: nothing is shown */
-export function Secret({ title, text, done }) {
+const revealed = signal({ title: "", text: "" });
+
+/** Show something once, to be copied. It outlasts the row or page that has asked for it. @param {string} title @param {string} text */
+export const reveal = (title, text) => void (revealed.value = { title, text });
+
+export function Revealed() {
+  const { title, text } = revealed.value;
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   useEffect(() => void dialog.current?.showModal(), [text]);
   const copy = () => navigator.clipboard.writeText(text).then(() => toast("Copied"));
-  return text ? html`<dialog ref=${dialog} class="once" onClose=${done} aria-label=${title}><h2>${title}</h2><pre class="text">${text}</pre>
+  return text ? html`<dialog ref=${dialog} class="once" onClose=${() => reveal("", "")} aria-label=${title}><h2>${title}</h2><pre class="text">${text}</pre>
     <menu><button class="quiet" onClick=${copy}>Copy</button><button class="primary" onClick=${() => dialog.current?.close()}>Done</button></menu></dialog>` : null;
 }
 

@@ -1,6 +1,6 @@
 // Who uses this browser, and what they may do.
 import { signal } from "../vendor/preact.js";
-import { request } from "./api.js";
+import { isSignedOut, request } from "./api.js";
 
 /** From the least; each may do all that those before it may. */
 export const ROLES = ["viewer", "user", "operator", "admin"];
@@ -38,8 +38,21 @@ export async function signIn(code) {
 /** Nothing waits for it: without an answer buttons stay enabled, and the host refuses what it must. */
 const recallPolicy = () => request("GET", "/cluster/policy").then((policy) => (hasOwnership.value = policy.ownership), () => {});
 
+let stopWatching = () => {};
+
+/** When the session ends, lead to the page that signs in, and from there back to this one. */
+export function signInAgainWhenNeeded() {
+  stopWatching = isSignedOut.subscribe((isSo) => {
+    if (isSo) location.replace(`/login?${new URLSearchParams({ ended: "1", next: location.pathname + location.search })}`);
+  });
+}
+
 export async function signOut() {
-  const reply = await request("DELETE", "/session");
+  stopWatching();
+  const reply = await request("DELETE", "/session").catch((error) => {
+    signInAgainWhenNeeded();
+    throw error;
+  });
   if (reply?.note) alert(`This browser is signed out. ${reply.note}`);
   location.assign("/login");
 }

@@ -1,8 +1,9 @@
 // With whom a thing of any kind is shared: in words, as a column, and the dialog that changes it.
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { allows, lacks, sharingCommand } from "./access.js";
-import { obstacleTo, Refused } from "./action.js";
-import { request } from "./api.js";
+import { obstacleTo } from "./action.js";
+import { change as sendChange } from "./api.js";
+import { Refused } from "./form.js";
 import { changed, useResource } from "./live.js";
 import { whose } from "./owners.js";
 import { Loaded } from "./page.js";
@@ -78,7 +79,8 @@ export function Sharing({ kind, of }) {
   if (!of.owner) return null;
   const obstacle = lacks(of, "own") || obstacleTo("user");
   const open = () => setOpen(true);
-  return html`<button disabled=${!!obstacle} title=${obstacle} onClick=${open}>Share</button>
+  return html`<button data-once disabled=${!!obstacle} title=${obstacle}
+      onClick=${open}>Share</button>
     ${isOpen && allows(of, "own") &&
     html`<${Dialog} kind=${kind} of=${of} close=${() => setOpen(false)} />`}`;
 }
@@ -91,7 +93,7 @@ function useChanges(id) {
   async function send(change) {
     setOutcome({ isBusy: true });
     try {
-      setOutcome({ notes: (await request("POST", `/sharing/${id}`, change)).notes });
+      setOutcome({ notes: (await sendChange("POST", `/sharing/${id}`, change)).notes });
     } catch (error) {
       setOutcome({ error });
     }

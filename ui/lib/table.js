@@ -36,7 +36,7 @@ export function List({ resource, columns, name, empty, filters, id, rows = (data
     const all = rows(data);
     if (!all.length) return empty;
     const isLong = all.length > FEW || search;
-    const hasOwners = columns.includes(OWNER);
+    const hasOwners = columns.some((each) => each.name === OWNER.name && each.of === OWNER.of);
     return html`${isLong || filters || hasOwners ? html`<div class="toolbar">
         ${isLong ? html`<input type="search" placeholder=${`Filter ${name}`} aria-label=${`Filter ${name}`} value=${search}
           onInput=${(/** @type {any} */ e) => setQuery({ [`${name}.q`]: e.target.value })} />` : null}
@@ -87,7 +87,7 @@ const drawn = new WeakMap();
 /** The same objects while row and columns are the same: then nothing is compared or drawn. @param {any} row @param {Column<any>[]} columns */
 function cellsOf(row, columns) {
   let known = drawn.get(row);
-  if (known?.columns !== columns) drawn.set(row, (known = { columns, cells: columns.map((each) => html`<td class=${cell(each)}>${each.of(row)}</td>`) }));
+  if (known?.columns !== columns) drawn.set(row, (known = { columns, cells: columns.map((each) => html`<td key=${each.name} class=${cell(each)}>${each.of(row)}</td>`) }));
   return known.cells;
 }
 

@@ -1,44 +1,26 @@
-// The button that opens TensorBoard with the curves of a job. It does what `hostctl tensorboard` does.
-import { html, useState } from "../vendor/preact.js";
+// The button that opens TensorBoard with the curves of a job, as `hostctl tensorboard` does.
+import { html } from "../vendor/preact.js";
 import { lacks } from "./access.js";
-import { request } from "./api.js";
-import { useResource } from "./live.js";
-import { defaultImage, PLAIN_DEBIAN } from "./new_workspace.js";
-import { Secret } from "./page.js";
-import { refusal } from "./session.js";
-import { toast } from "./toast.js";
+import { change, request } from "./api.js";
+import { buildImage, PLAIN_DEBIAN } from "./image_choice.js";
+import { linkTo, OpenTool } from "./workspaces.js";
 
 const WORKSPACE = "tensorboard";
 const IDLE_S = 3_600;
 
-/** Choose the job, create the person's workspace if necessary, and return a link into it. @param {string} id */
-async function linkTo(id) {
-  await request("PUT", "/tensorboard", { jobs: [id] });
+/** Choose the job, create the workspace if necessary, and return a link. @param {string} id */
+async function prepare(id) {
+  await change("PUT", "/tensorboard", { jobs: [id] });
+  /** @type {api.Page<api.WorkspaceInfo>} */
   const { items } = await request("GET", "/workspaces");
-  if (!items.some((/** @type {any} */ each) => each.name === WORKSPACE)) {
-    await request("POST", "/workspaces", { name: WORKSPACE, image_id: await defaultImage(PLAIN_DEBIAN), idle_s: IDLE_S });
+  if (!items.some((each) => each.name === WORKSPACE)) {
+    const imageId = await buildImage(PLAIN_DEBIAN, { kind: "workspace" });
+    await change("POST", "/workspaces", { name: WORKSPACE, image_id: imageId, idle_s: IDLE_S });
   }
-  return (await request("POST", `/workspaces/${WORKSPACE}/links`, { tool: "tensorboard" })).url;
+  return linkTo(WORKSPACE, "tensorboard");
 }
 
-/** Where the lab has no address for workspaces, it shows the command. @param {{job: any}} props */
-export function TensorBoard({ job }) {
-  const access = useResource("/workspace-access").data;
-  const [command, setCommand] = useState("");
-  const refused = refusal("user") || lacks(job, "read");
-  const open = async () => {
-    if (!access.is_direct) return setCommand(`hostctl tensorboard ${job.id}`);
-    // Browsers allow a new tab only at the moment of the click.
-    const tab = window.open();
-    if (!tab) return toast("The browser has blocked the new tab", { hint: "allow pop-ups for this site", tone: "bad" });
-    tab.opener = null;
-    try {
-      tab.location.replace(await linkTo(job.id));
-    } catch (/** @type {any} */ error) {
-      tab.close();
-      toast(error.message, { hint: error.hint, tone: "bad" });
-    }
-  };
-  return html`<button disabled=${!access || !!refused} title=${refused} onClick=${open}>TensorBoard</button>
-    <${Secret} title="Run this on your computer to open TensorBoard" text=${command} done=${() => setCommand("")} />`;
-}
+/** @param {{job: api.JobDetails}} props */
+export const TensorBoard = ({ job }) => html`<${OpenTool} name="TensorBoard"
+  command=${`hostctl tensorboard ${job.id}`} refused=${lacks(job, "read")}
+  link=${() => prepare(job.id)} />`;

@@ -1,6 +1,6 @@
 // The signature of a deployed function, and a form that calls it. The host checks the arguments.
-import { html, useState } from "../vendor/preact.js";
-import { request } from "./api.js";
+import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { asAPIError, change, isOutcomeUnknown, newKey, parseExactly, request } from "./api.js";
 import { lost, useResource } from "./live.js";
 import { Failure, Loaded, State } from "./page.js";
 import { refusal } from "./session.js";
@@ -26,13 +26,17 @@ const STARS = /** @type {Record<string, string>} */ ({ var_positional: "*", var_
 /** @param {{path: string, parameters: any[]}} props */
 function Form({ path, parameters }) {
   const [last, setLast] = useState(/** @type {{id?: string, error?: unknown, busy?: boolean}} */ ({}));
+  const key = useRef("");
   const reason = refusal("user") || lost.value;
   const submit = async (/** @type {any} */ event) => {
     event.preventDefault();
     setLast({ busy: true });
+    key.current ||= newKey();
     try {
-      setLast({ id: (await request("POST", path, bodyOf(parameters, new FormData(event.target)))).id });
+      setLast({ id: (await change("POST", path, bodyOf(parameters, new FormData(event.target)), key.current)).id });
+      key.current = "";
     } catch (error) {
+      if (!isOutcomeUnknown(asAPIError(error))) key.current = "";
       setLast({ error });
     }
   };
@@ -61,7 +65,7 @@ const isText = (schema) => schema.type === "string" || !!schema.anyOf?.every((/*
 /** What is not JSON is sent as a string: the host says what it expected. @param {any} parameter @param {string} text */
 function valueOf(parameter, text) {
   try {
-    return isText(parameter.schema) && !STARS[parameter.kind] ? text : JSON.parse(text);
+    return isText(parameter.schema) && !STARS[parameter.kind] ? text : parseExactly(text);
   } catch {
     return text;
   }
@@ -87,8 +91,14 @@ function bodyOf(parameters, form) {
 /** @param {{id: string}} props */
 function Result({ id }) {
   const shown = useResource(`/calls/${id}/result`, "work", "state");
+  const [exact, setExact] = useState("");
+  const hasResult = shown.data && shown.data.state !== "open" && !shown.data.error;
+  useEffect(() => {
+    if (!hasResult) return;
+    request("GET", `/calls/${id}/result`, undefined, { keepsNumbers: true }).then((call) => setExact(JSON.stringify(call.result, null, 2)), (error) => setExact(`The result cannot be read: ${error.message}`));
+  }, [hasResult]);
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ call) => html`
     <p><${State} state=${call.state} /> <a class="mono" href=${`/calls/${id}`}>${id}</a></p>
-    ${call.state === "open" ? null : html`<pre class="text">${call.error ? call.error.traceback ?? call.error.detail : JSON.stringify(call.result, null, 2)}</pre>`}
+    ${call.state === "open" ? null : html`<pre class="text">${call.error ? call.error.traceback ?? call.error.detail : exact}</pre>`}
     ${call.mismatch ? html`<p class="muted">Against its type hint, ${call.mismatch}.</p>` : null}`}<//>`;
 }

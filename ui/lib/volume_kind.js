@@ -1,10 +1,12 @@
 // Whether a volume is versioned or live: the choice, the change, and a live one's facts.
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Action } from "./action.js";
+import { Field } from "./form.js";
 import { useResource } from "./live.js";
 import { notYours, typedName } from "./owners.js";
 import { Ago, Facts } from "./page.js";
 
+/** @typedef {import("./form.js").Form} Form */
 /** @typedef {{id: string, name: string, owner: string, is_live: boolean}} Volume */
 /**
  * @typedef {object} LiveVolume
@@ -39,26 +41,25 @@ export const flagOf = (/** @type {string} */ kind) => ` --${kind}`;
 export const liveSettings = (/** @type {string} */ kind) =>
   (kind === "versioned" ? null : { is_one_host: kind === "one-host" });
 
-/** @param {{kind: string, choose: (kind: string) => void}} props */
-export function KindChoice({ kind, choose }) {
-  const options = Object.entries(KINDS).map(
-    ([key, each]) => html`<option value=${key}>${each.label}</option>`,
-  );
-  const change = (/** @type {{target: HTMLSelectElement}} */ event) => choose(event.target.value);
-  return html`<label>Kind <select value=${kind} onChange=${change}>${options}</select></label>
-    <p>${KINDS[kind].text}</p>`;
+/** The field "kind" with its explanation. @param {Form} form */
+export function kindChoice({ values }) {
+  const options = Object.entries(KINDS).map(([key, each]) => [key, each.label]);
+  return html`<${Field} name="kind" label="Kind" options=${options} />
+    <p>${KINDS[values.kind].text}</p>`;
 }
 
 /** @param {{volume: Volume}} props */
 export function ChangeKind({ volume }) {
-  const [kind, setKind] = useState(volume.is_live ? "versioned" : "live");
+  /** @param {Form} form */
+  const command = ({ values }) =>
+    `hostctl volume convert ${typedName(volume)}${flagOf(values.kind)}`;
   return html`<${Action} text="Change kind" method="PUT" path=${`/volumes/${volume.id}/kind`}
     what=${`Change the kind of volume ${volume.name}?`} disabled=${notYours(volume.owner)}
-    body=${() => ({ live: liveSettings(kind) })} done="Its kind is changed"
-    consequence="It keeps its files and versions. No work may have it mounted."
-    command=${`hostctl volume convert ${typedName(volume)}${flagOf(kind)}`}>
-    <${KindChoice} kind=${kind} choose=${setKind} />
-  <//>`;
+    fields=${{ kind: volume.is_live ? "versioned" : "live" }} command=${command}
+    body=${(/** @type {Form} */ { values }) => ({ live: liveSettings(values.kind) })}
+    consequence=${`It is ${kindOf(volume)} now, and keeps its files and versions.` +
+    " No work may have it mounted."}
+    done="Its kind is changed">${kindChoice}<//>`;
 }
 
 /** @param {{id: string, rows: [string, string][]}} props */

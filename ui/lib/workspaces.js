@@ -1,55 +1,74 @@
-// What a person does with a workspace in the web UI: open its tools, start, stop, delete and restore it.
-import { html, useState } from "../vendor/preact.js";
+// What a person does with a workspace in the web UI: open its tools, start, stop, delete and
+// restore it.
+import { html } from "../vendor/preact.js";
 import { Action } from "./action.js";
-import { request } from "./api.js";
+import { change, toastError } from "./api.js";
 import { useResource } from "./live.js";
-import { Secret } from "./page.js";
+import { reveal } from "./page.js";
 import { refusal, who } from "./session.js";
 import { toast } from "./toast.js";
-import { WAIT_MS } from "./workspace_tools.js";
 
-/** Return the name by which `hostctl` knows a workspace: somebody else's begins with its owner. @param {api.WorkspaceInfo} workspace */
+/**
+ * Return the name by which `hostctl` knows a workspace. Somebody else's begins with its owner.
+ * @param {api.WorkspaceInfo} workspace
+ */
 export const titleOf = ({ name, owner }) => (owner === who.value?.name ? name : `${owner}/${name}`);
 
 /**
- * Opens a tool at the workspace's own address, or shows the command where the lab has no such address.
- * @param {{workspace: any, tool: string, name: string}} props
+ * Opens a tool at a workspace's own address, or shows the command if the lab has no such address.
+ * @param {{name: string, command: string, link: () => Promise<string>, refused?: string}} props
  */
-export function Open({ workspace, tool, name }) {
+export function OpenTool({ name, command, link, refused }) {
   const access = useResource("/workspace-access").data;
-  const [command, setCommand] = useState("");
-  const open = async () => {
-    if (!access.is_direct) return setCommand(`hostctl workspace open ${titleOf(workspace)} ${tool}`);
+  async function open() {
+    if (!access.is_direct) return reveal(`Run this on your computer to open ${name}`, command);
     // Browsers allow a new tab only at the moment of the click.
     const tab = window.open();
-    if (!tab) return toast("The browser has blocked the new tab", { hint: "allow pop-ups for this site", tone: "bad" });
+    if (!tab) {
+      const hint = "allow pop-ups for this site";
+      return toast("The browser has blocked the new tab", { hint, tone: "bad" });
+    }
     tab.opener = null;
     try {
-      tab.location.replace((await request("POST", `/workspaces/${workspace.id}/links`, { tool })).url);
-    } catch (/** @type {any} */ error) {
+      tab.location.replace(await link());
+    } catch (error) {
       tab.close();
-      toast(error.message, { hint: error.hint, tone: "bad" });
+      toastError(error);
     }
-  };
-  return html`<button disabled=${!access || !!refusal("user")} title=${refusal("user")} onClick=${open}>${name}</button>
-    <${Secret} title=${`Run this on your computer to open ${name}`} text=${command} done=${() => setCommand("")} />`;
+  }
+  const obstacle = refusal("user") || refused;
+  return html`<button data-once disabled=${!access || !!obstacle} title=${obstacle}
+    onClick=${open}>${name}</button>`;
 }
 
-/** @param {{workspace: any}} props */
+/** Return a link into a workspace's tool. @param {string} workspace @param {string} tool */
+export const linkTo = async (workspace, tool) =>
+  (await change("POST", `/workspaces/${workspace}/links`, { tool })).url;
+
+/** @param {{workspace: api.WorkspaceInfo, tool: string, name: string}} props */
+export const Open = ({ workspace, tool, name }) => html`<${OpenTool} name=${name}
+  command=${`hostctl workspace open ${titleOf(workspace)} ${tool}`}
+  link=${() => linkTo(workspace.id, tool)} />`;
+
+/** @param {{workspace: api.WorkspaceInfo}} props */
 export function StartOrStop({ workspace }) {
-  const [{ id, state }, name] = [workspace, titleOf(workspace)];
-  if (state === "stopped") return html`<${Action} text="Start" run=${() => request("POST", `/workspaces/${id}/start`, undefined, WAIT_MS)} />`;
-  return html`<${Action} text="Stop" what=${`Stop workspace ${name}?`} run=${() => request("POST", `/workspaces/${id}/stop`, undefined, WAIT_MS)} done=${`${name} has stopped`}
-    consequence="Its programs and kernels end. Its home and what you have installed stay." command=${`hostctl workspace stop ${name}`} />`;
+  const path = `/workspaces/${workspace.id}`;
+  const name = titleOf(workspace);
+  if (workspace.state === "stopped") return html`<${Action} text="Start" path=${`${path}/start`} />`;
+  return html`<${Action} text="Stop" what=${`Stop workspace ${name}?`} path=${`${path}/stop`}
+    consequence="Its programs and kernels end. Its home and what you have installed stay."
+    done=${`${name} has stopped`} command=${`hostctl workspace stop ${name}`} />`;
 }
 
-/** @param {{workspace: any, after?: () => void}} props */
-export function Delete({ workspace, after }) {
-  const [{ id }, name] = [workspace, titleOf(workspace)];
-  return html`<${Action} text="Delete" danger what=${`Delete workspace ${name}?`} typed=${name} done=${`${name} is deleted`} after=${after}
-    run=${() => request("DELETE", `/workspaces/${id}`, undefined, WAIT_MS)} command=${`hostctl workspace delete ${name}`}
-    consequence="Its programs end. You can restore it for a day; after that, its home is lost for good." />`;
+/** @param {{workspace: api.WorkspaceInfo, opens?: () => string}} props */
+export function Delete({ workspace, opens }) {
+  const name = titleOf(workspace);
+  return html`<${Action} text="Delete" danger what=${`Delete workspace ${name}?`} typed=${name}
+    method="DELETE" path=${`/workspaces/${workspace.id}`} seen=${workspace.state === "stopped"}
+    done=${`${name} is deleted`} opens=${opens} command=${`hostctl workspace delete ${name}`}
+    consequence="Its programs end. You can restore it for a day, and then its home is lost." />`;
 }
 
-/** @param {{workspace: any}} props */
-export const Restore = ({ workspace: { id, name } }) => html`<${Action} text="Restore" path=${`/workspaces/${id}/restore`} done=${`${name} is back`} />`;
+/** @param {{workspace: api.WorkspaceInfo}} props */
+export const Restore = ({ workspace: { id, name } }) =>
+  html`<${Action} text="Restore" path=${`/workspaces/${id}/restore`} done=${`${name} is back`} />`;

@@ -1,57 +1,72 @@
 // Who belongs to the cluster: the copies of its state, people, and the tokens of both people and hosts.
-import { html, signal, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
-import { digits, moment } from "../lib/fmt.js";
+import { commandLine, digits, moment } from "../lib/fmt.js";
+import { Field } from "../lib/form.js";
 import { useOriginForOthers } from "../lib/origin.js";
 import { useResource } from "../lib/live.js";
 import { whose } from "../lib/owners.js";
-import { Ago, Empty, Loaded, Secret, State } from "../lib/page.js";
+import { Ago, Empty, Loaded, reveal, State } from "../lib/page.js";
 import { refusal, ROLES } from "../lib/session.js";
 import { List, Table } from "../lib/table.js";
 
-/** @param {{value: string, onChange: (role: string) => void}} props */
-const RoleChoice = ({ value, onChange }) => html`<label>Role <select value=${value} onChange=${(/** @type {any} */ e) => onChange(e.target.value)}>
-  <option value="viewer">viewer: looks at everything</option><option value="user">user: runs code</option>
-  <option value="operator">operator: looks after hosts too</option><option value="admin">admin: decides who belongs here</option>
-</select></label>`;
+/** @typedef {import("../lib/form.js").Form} Form */
 
-/** What the last change has meant for other people. It stays until it is closed. */
-const review = signal("");
-/** @param {{notes?: string[]}} reply */
-const showReview = (reply) => (review.value = (reply.notes ?? []).join("\n"));
-const Review = () => html`<${Secret} title="Review what this change means" text=${review.value} done=${() => (review.value = "")} />`;
+const ROLE_TEXTS = [["viewer", "viewer: looks at everything"], ["user", "user: runs code"], ["operator", "operator: looks after hosts too"], ["admin", "admin: decides who belongs here"]];
+const RoleField = () => html`<${Field} name="role" label="Role" options=${ROLE_TEXTS} />`;
+
+/** @param {{label: string}} props */
+const UserName = ({ label }) => html`<${Field} name="name" label=${label} required
+  pattern="[a-z0-9][a-z0-9_.@\\-]*" title="Small letters and digits, with _ . @ - inside" />`;
+
+/** @param {Form} form */
+const valuesOf = (form) => form.values;
+const NEW_USER = { name: "", role: "user" };
 
 export function AddUser() {
-  const [name, setName] = useState("");
-  const [role, setRole] = useState("user");
-  return html`<${Action} text="Add a user" what="Add a user" needs="admin" path="/users" body=${() => ({ name, role })} done=${`${name} is a user`} command=${`hostctl user add ${name || "NAME"} --role ${role}`}
+  /** @param {Form} form */
+  const command = ({ values }) => `hostctl user add ${values.name || "NAME"} --role ${values.role}`;
+  return html`<${Action} text="Add a user" what="Add a user" needs="admin" path="/users"
+    fields=${NEW_USER} body=${valuesOf} done="The user is added" command=${command}
     consequence="To let people in, invite them instead: that adds them and gives each a link.">
-    <label>Name <input required pattern="[a-z0-9][a-z0-9_.@\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-    <${RoleChoice} value=${role} onChange=${setRole} />
+    <${UserName} label="Name" /><${RoleField} />
   <//>`;
 }
 
-/** @param {{user: any}} props */
-function ChangeRole({ user }) {
-  const [role, setRole] = useState(user.role);
-  return html`<${Action} text="Change role" what=${`What may ${user.name} do?`} needs="admin" method="PATCH" path=${`/users/${user.id}`} body=${() => ({ role })} after=${showReview} done=${`${user.name} is ${role}`} command=${`hostctl user change ${user.name} --role ${role}`}>
-    <${RoleChoice} value=${role} onChange=${setRole} /><//>`;
-}
-
-/** A link for somebody else's browser. @param {{user: any}} props */
+/** A link for somebody else's browser. @param {{user: api.UserInfo}} props */
 function SignIn({ user }) {
-  const [link, setLink] = useState("");
   const origin = useOriginForOthers();
-  return html`<${Action} text="Sign-in link" what=${`Sign in ${user.name}?`} needs="admin" path="/session/links" body=${() => ({ user: user.id })} after=${(/** @type {any} */ made) => setLink(origin + made.path)} command=${`hostctl open --print --user ${user.name}`}
-      consequence="This makes a link that signs one browser in as them. It works once, for 15 minutes." />
-    <${Secret} title=${`Send this to ${user.name}`} text=${link} done=${() => setLink("")} />`;
+  /** @param {api.LinkReply} made */
+  const show = (made) => reveal(`Send this to ${user.name}`, origin + made.path);
+  return html`<${Action} text="Sign-in link" what=${`Sign in ${user.name}?`} needs="admin"
+    path="/session/links" body=${() => ({ user: user.id })} seen=${user.role} after=${show}
+    command=${`hostctl open --print --user ${user.name}`}
+    consequence="This link signs one browser in as them. It works once, for 15 minutes." />`;
 }
 
-/** @param {any} user */
-const userActions = (user) => html`<${SignIn} user=${user} /><${ChangeRole} user=${user} />
-  <${Action} text=${user.is_disabled ? "Enable" : "Disable"} needs="admin" method="PATCH" path=${`/users/${user.id}`} body=${() => ({ is_disabled: !user.is_disabled })} after=${showReview} done=${user.is_disabled ? `${user.name} may come in again` : `${user.name} is shut out`}
-    what=${user.is_disabled ? undefined : `Shut ${user.name} out?`} consequence="All their tokens and browsers are refused at once. What they made goes on." command=${`hostctl user change ${user.name} --disable`} />
-  <${Action} text="Remove" danger needs="admin" method="DELETE" path=${`/users/${user.id}`} what=${`Remove ${user.name}?`} typed=${user.name} after=${showReview} done=${`${user.name} is removed`} consequence="Their tokens are gone for good. What they made stays, and so do the people whom they have invited." command=${`hostctl user delete ${user.name}`} />`;
+/** @param {api.UserInfo} user */
+function userActions(user) {
+  const { name, role } = user;
+  const change = { needs: "admin", method: "PATCH", path: `/users/${user.id}`, seen: role };
+  const access = user.is_disabled
+    ? html`<${Action} text="Enable" ...${change} body=${() => ({ is_disabled: false })}
+        done=${`${name} may come in again`} />`
+    : html`<${Action} text="Disable" ...${change} body=${() => ({ is_disabled: true })}
+        what=${`Shut ${name} out?`} done=${`${name} is shut out`}
+        consequence="All their tokens and browsers are refused at once. What they made goes on."
+        command=${`hostctl user change ${name} --disable`} />`;
+  /** @param {Form} form */
+  const command = ({ values }) => `hostctl user change ${name} --role ${values.role}`;
+  return html`<${SignIn} user=${user} />
+    <${Action} text="Change role" what=${`What may ${name} do?`} ...${change} fields=${{ role }}
+      needsChange body=${valuesOf} command=${command}
+      done=${(/** @type {Form} */ { values }) => `${name} is ${values.role}`}><${RoleField} /><//>
+    ${access}
+    <${Action} text="Remove" danger ...${change} method="DELETE" what=${`Remove ${name}?`}
+      typed=${name} done=${`${name} is removed`} command=${`hostctl user delete ${name}`}
+      consequence=${"Their tokens are gone for good. What they made stays, and so do the people" +
+      " whom they have invited."} />`;
+}
 
 const USERS = [
   { name: "User", by: (/** @type {any} */ user) => user.name, of: (/** @type {any} */ user) => html`<strong>${user.name}</strong>` },
@@ -66,17 +81,21 @@ const USERS = [
 
 export function Users() {
   const empty = html`<${Empty} title="No users yet" command="hostctl user invite alice bob">Until there are some, whoever may use a host's socket or has its token is an admin.<//>`;
-  return html`${refusal("admin") ? null : html`<${Waiting} />`}<${List} resource=${useResource("/users", "state")} columns=${USERS} name="users" empty=${empty} /><${Review} />`;
+  return html`${refusal("admin") ? null : html`<${Waiting} />`}<${List} resource=${useResource("/users", "state")} columns=${USERS} name="users" empty=${empty} />`;
 }
 
-/** @param {{asked: any}} props */
+/** @param {{asked: api.AccessRequestInfo}} props */
 function Approve({ asked }) {
-  const [name, setName] = useState("");
-  const [role, setRole] = useState("user");
-  return html`<${Action} text="Approve" what=${`Let ${asked.email || asked.name || asked.subject} in?`} needs="admin" path=${`/access-requests/${asked.id}/approve`} body=${() => ({ name, role })} done=${`${name} can sign in`}
-    command=${`hostctl user approve ${asked.id} ${name || "NAME"} --role ${role}`} consequence=${`People may be able to choose their name and address at the provider, so check that the person has told you the id ${asked.id}. The new user has no Unix account.`}>
-    <label>User name <input required pattern="[a-z0-9][a-z0-9_.@\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-    <${RoleChoice} value=${role} onChange=${setRole} />
+  /** @param {Form} form */
+  const command = ({ values }) => `hostctl user approve ${asked.id} ${values.name || "NAME"} --role ${values.role}`;
+  const consequence =
+    "People may be able to choose their name and address at the provider, so check that the" +
+    ` person has told you the id ${asked.id}. The new user has no Unix account.`;
+  return html`<${Action} text="Approve" needs="admin" path=${`/access-requests/${asked.id}/approve`}
+    what=${`Let ${asked.email || asked.name || asked.subject} in?`} consequence=${consequence}
+    fields=${NEW_USER} body=${valuesOf} command=${command}
+    done=${(/** @type {Form} */ { values }) => `${values.name} can sign in`}>
+    <${UserName} label="User name" /><${RoleField} />
   <//>`;
 }
 
@@ -95,22 +114,34 @@ function Waiting() {
 }
 
 export function AddToken() {
+  /** @type {api.UserInfo[]} */
   const users = useResource("/users", "state").data?.items ?? [];
-  const [user, setUser] = useState("");
-  const [name, setName] = useState("");
-  const [days, setDays] = useState("90");
-  const [made, setMade] = useState("");
   const origin = useOriginForOthers();
   const client = useResource("/client", "state").data;
-  const windows = client?.windows_command ? `# The same on Windows\n${client.windows_command} ${made}\n\n` : "";
-  const laptop = client?.command ? `# On a laptop: install the client and log in\n${client.command} ${made}\n\n${windows}# Or, for a program\n` : "";
-  return html`<${Action} text="New token" what="New token" needs="viewer" path="/tokens" body=${() => ({ user, name, valid_s: Number(days) * 86_400 || null })} after=${(/** @type {any} */ reply) => setMade(reply.token)}
-      command=${`hostctl token create${user && ` --user ${user}`} --for "${name}" --days ${days}`} consequence="Whoever has it is this user, on every host of the cluster. It ends with your own sign-in at the latest, so within 7 days: for a lasting one, run the command on a host.">
-      <label>User <select value=${user} onChange=${(/** @type {any} */ e) => setUser(e.target.value)}><option value="">you</option>${users.map((/** @type {any} */ each) => html`<option>${each.name}</option>`)}</select></label>
-      <label>What it is for <input value=${name} placeholder="laptop" onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-      <label>Days until it ends, 0: never <input type="number" min="0" value=${days} onInput=${(/** @type {any} */ e) => setDays(e.target.value)} /></label>
-    <//>
-    <${Secret} title="Copy the token now: it is not shown again" text=${made && `${laptop}export HOSTD_URL=${origin}\nexport HOSTD_TOKEN=${made}`} done=${() => setMade("")} />`;
+  /** @param {api.TokenInfo} made */
+  function show({ token }) {
+    const windows = client?.windows_command ? `# The same on Windows\n${client.windows_command} ${token}\n\n` : "";
+    const laptop = `# On a laptop: install the client and log in\n${client?.command} ${token}\n\n`;
+    const lines = client?.command ? `${laptop}${windows}# Or, for a program\n` : "";
+    reveal("Copy the token now: it is not shown again", `${lines}export HOSTD_URL=${origin}\nexport HOSTD_TOKEN=${token}`);
+  }
+  /** @param {Form} form */
+  const body = ({ values: { user, name, days } }) => ({ user, name, valid_s: Number(days) * 86_400 || null });
+  /** @param {Form} form */
+  const command = ({ values: { user, name, days } }) =>
+    `hostctl token create ${commandLine([...(user ? ["--user", user] : []), "--for", name, "--days", days])}`;
+  const consequence =
+    "Whoever has it is this user, on every host of the cluster. It ends with your own sign-in at" +
+    " the latest, so within 7 days: for a lasting one, run the command on a host.";
+  const options = [["", "you"], ...users.map((each) => [each.name, each.name])];
+  return html`<${Action} text="New token" what="New token" needs="viewer" path="/tokens"
+    fields=${{ user: "", name: "", days: "90" }} body=${body} after=${show} command=${command}
+    consequence=${consequence}>
+    <${Field} name="user" label="User" options=${options} />
+    <${Field} name="name" label="What it is for" placeholder="laptop" />
+    <${Field} name="days" label="Days until it ends, 0: never" api="valid_s" type="number" min="0"
+      required />
+  <//>`;
 }
 
 const TOKENS = [
@@ -119,7 +150,7 @@ const TOKENS = [
   { name: "Issued by", wide: true, by: (/** @type {any} */ each) => each.issuer, of: (/** @type {any} */ each) => each.issuer || "–" },
   { name: "Ends", right: true, by: (/** @type {any} */ each) => each.expires_at_us || Infinity, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 10) + (each.is_renewed ? ", renewed by use" : "") : "never") },
   { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
-  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${whose(each.user, `token ${each.name || each.id}`)}?`} done="The token is useless now" after=${showReview}
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${whose(each.user, `token ${each.name || each.id}`)}?`} done="The token is useless now"
     consequence="Programs that use it are refused, and browsers that signed in with it are signed out." command=${`hostctl token revoke ${each.id}`} />` },
 ];
 const JOINS = [
@@ -133,7 +164,7 @@ const JOINS = [
 export function Tokens() {
   const joins = useResource(refusal("operator") ? null : "/host-tokens", "state").data?.items;
   const empty = html`<${Empty} title="No tokens of users" command="hostctl token create --user alice">Programs and laptops show a token to be let in as a user.<//>`;
-  return html`<${List} resource=${useResource("/tokens", "state")} columns=${TOKENS} name="tokens" empty=${empty} /><${Review} />
+  return html`<${List} resource=${useResource("/tokens", "state")} columns=${TOKENS} name="tokens" empty=${empty} />
     ${joins?.length ? html`<h2>Tokens for new hosts</h2><${Table} rows=${joins} columns=${JOINS} name="joins" id=${(/** @type {any} */ each) => each.id} />` : null}`;
 }
 

@@ -29,7 +29,7 @@ function Versions({ app, refused }) {
     { name: "What", grow: true, of: (/** @type {any} */ each) => [each.tag, each.commit_info].filter(Boolean).join(" · ") || "–" },
     { name: "Deployed", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.is_current ? "" : html`<${Action} text="Go back" path=${`/apps/${app.id}/rollback`} body=${() => ({ version: each.version })}
-      what=${`Run version ${each.version} of ${whose(app.owner, `app ${app.name}`)} again?`} disabled=${refused} consequence="New inputs run in it; what runs now is finished first." done=${`Version ${each.version} runs again`} command=${`hostctl app rollback ${app.id} ${each.version}`} />` },
+      what=${`Run version ${each.version} of ${whose(app.owner, `app ${app.name}`)} again?`} disabled=${refused} seen=${app.version} consequence="New inputs run in it; what runs now is finished first." done=${`Version ${each.version} runs again`} command=${`hostctl app rollback ${app.id} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => each.id} />`}<//>`;
 }
@@ -46,7 +46,7 @@ export default function App({ id }) {
   const isFailing = useProblems().some((each) => each.app_id === app?.id);
   const tab = isOpen ? query("tab", "functions") : "functions";
   const busy = (app?.functions ?? []).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.inputs_running + each.inputs_queued, 0);
-  const stop = app && app.state !== "stopped" && html`<${Action} text="Stop" danger path=${`/apps/${id}/stop`} what=${`Stop ${whose(app.owner, `app ${app.name}`)}?`} disabled=${lacks(sharing, "change")} done=${`${app.name} is stopped`} command=${`hostctl stop ${id}`}
+  const stop = app && app.state !== "stopped" && html`<${Action} text="Stop" danger seen=${app.version} path=${`/apps/${id}/stop`} what=${`Stop ${whose(app.owner, `app ${app.name}`)}?`} disabled=${lacks(sharing, "change")} done=${`${app.name} is stopped`} command=${`hostctl stop ${id}`}
     consequence=${busy ? `Its containers end, and ${busy} inputs are cancelled.` : "Its containers end. No input is waiting or running."} />`;
   return html`<${Page} title=${app?.name ?? id} badge=${app && html`<${State} state=${isFailing ? "failing" : stateOf(app)} />`} crumbs=${[["Apps", "/apps"]]} actions=${app && isOpen && html`${sharing.kind === "app" && html`<${Sharing} kind="app" of=${sharing} />`}${stop}`} command=${`hostctl app show ${id}`}>
     <${Loaded} of=${shown}>${() => html`

@@ -1,4 +1,4 @@
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { FirstFailure, RunCalls } from "../lib/call_run.js";
@@ -9,7 +9,7 @@ import { Inputs } from "../lib/inputs.js";
 import { isJob, useJobPage } from "../lib/jobs.js";
 import { LogView } from "../lib/logview.js";
 import { whose } from "../lib/owners.js";
-import { Ago, Empty, Facts, Loaded, Page, Secret, State, Tabs } from "../lib/page.js";
+import { Ago, Empty, Facts, Loaded, Page, reveal, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { sharedWith, Sharing } from "../lib/sharing.js";
@@ -31,7 +31,7 @@ export default function Call({ id }) {
   const run = found?.rows.length > 1 ? found : null;
   const tab = isOpen ? query("tab", call?.error?.traceback ? "error" : "time") : "time";
   const open = call && !call.finished_at_us;
-  const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${lacks(sharing, "change")} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
+  const cancel = open && html`<${Action} text="Cancel call" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${lacks(sharing, "change")} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
   return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${call && isOpen && html`<${Sharing} kind="call" of=${sharing} />${cancel}`} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`
@@ -110,16 +110,14 @@ function Graph({ id }) {
 function Artifacts({ id, refused }) {
   const route = `/calls/${id}/artifacts`;
   const shown = useResource(route, "state");
-  const [link, setLink] = useState("");
   const origin = useOriginForOthers();
   const columns = [
     { name: "File", grow: true, of: (/** @type {any} */ each) => (refusal("user") ? each.path : html`<a download href=${`/api/v1${route}/file?path=${encodeURIComponent(each.path)}`}>${each.path}</a>`) },
     { name: "Size", right: true, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
-    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" disabled=${refused} path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => setLink(origin + made.path)} />` },
+    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" disabled=${refused} path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => reveal("Anybody can download it here, for an hour", origin + made.path)} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`<${Table} rows=${data.items} columns=${columns} name="artifacts" id=${(/** @type {any} */ each) => each.path} />`
-    : html`<${Empty} title="It has left no files">What a function writes to <code>$HOSTD_OUTPUT</code> is kept here.<//>`)}<//>
-    <${Secret} title="Anybody can download it here, for an hour" text=${link} done=${() => setLink("")} />`;
+    : html`<${Empty} title="It has left no files">What a function writes to <code>$HOSTD_OUTPUT</code> is kept here.<//>`)}<//>`;
 }
 
 /** Lines of an explanation begin with what they are about; of a call that waits all are of interest. @param {{lines: string[], open: boolean}} props */

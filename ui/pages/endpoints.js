@@ -1,8 +1,10 @@
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
+import { commandLine } from "../lib/fmt.js";
+import { Field } from "../lib/form.js";
 import { useResource } from "../lib/live.js";
 import { whose } from "../lib/owners.js";
-import { Ago, Empty, Page, Secret, State, Tabs } from "../lib/page.js";
+import { Ago, Empty, Page, reveal, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { List } from "../lib/table.js";
 
@@ -31,11 +33,12 @@ function Addresses() {
 }
 
 /** @param {any} token */
-const revoke = (token) => html`<${Action} text="Revoke" danger method="DELETE" path=${`/proxy-tokens/${token.id}`} what=${`Revoke ${whose("", `proxy token ${token.name || token.id}`)}?`}
+const revoke = (token) => html`<${Action} text="Revoke" danger method="DELETE" path=${`/proxy-tokens/${token.id}`} what=${`Revoke ${whose(token.user, `proxy token ${token.name || token.id}`)}?`}
   consequence="Requests that bring it are refused." done="The token is revoked" command=${`hostctl endpoint token revoke ${token.id}`} />`;
 
 const TOKENS = [
   { name: "Token", by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.name || "–" },
+  { name: "Owner", by: (/** @type {api.ProxyTokenInfo} */ each) => each.user, of: (/** @type {api.ProxyTokenInfo} */ each) => each.user || "an admin" },
   { name: "Key", wide: true, of: (/** @type {any} */ each) => html`<code>${each.id}</code>` },
   { name: "Environments", grow: true, of: (/** @type {any} */ each) => each.environments.join(", ") },
   { name: "Made", wide: true, right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
@@ -48,16 +51,16 @@ function Tokens() {
 }
 
 function AddToken() {
-  const [name, setName] = useState("");
-  const [environment, setEnvironment] = useState("main");
-  const [made, setMade] = useState("");
-  return html`<${Action} text="New token" what="New proxy token" path="/proxy-tokens" body=${() => ({ name, environments: [environment] })}
-      after=${(/** @type {any} */ token) => setMade(`Modal-Key: ${token.id}\nModal-Secret: ${token.secret}`)}
-      command=${`hostctl endpoint token create -e ${environment} --for "${name}"`} consequence="It opens the private endpoints of one environment that you may open.">
-      <label>What it is for <input value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-      <label>Environment <input required value=${environment} onInput=${(/** @type {any} */ e) => setEnvironment(e.target.value)} /></label>
-    <//>
-    <${Secret} title="Copy these headers now: they are not shown again" text=${made} done=${() => setMade("")} />`;
+  /** @param {import("../lib/form.js").Form} form */
+  const body = ({ values }) => ({ name: values.name, environments: [values.environment] });
+  /** @param {import("../lib/form.js").Form} form */
+  const command = ({ values }) => `hostctl endpoint token create ${commandLine(["-e", values.environment, "--for", values.name])}`;
+  /** @param {api.ProxyTokenInfo} token */
+  const show = (token) => reveal("Copy these headers now: they are not shown again", `Modal-Key: ${token.id}\nModal-Secret: ${token.secret}`);
+  return html`<${Action} text="New token" what="New proxy token" path="/proxy-tokens" fields=${{ name: "", environment: "main" }} body=${body} after=${show}
+    command=${command} consequence="It opens the private endpoints of one environment that you may open.">
+    <${Field} name="name" label="What it is for" /><${Field} name="environment" label="Environment" api="environments" required />
+  <//>`;
 }
 
 export default function Endpoints() {

@@ -1,8 +1,9 @@
 // A function: what it needs, how it does, and what went wrong lately.
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { allows, lacks, Private } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { duration } from "../lib/fmt.js";
+import { Field } from "../lib/form.js";
 import { useResource } from "../lib/live.js";
 import { fullName, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
@@ -47,14 +48,21 @@ const About = ({ of }) => html`<${Facts} rows=${[
   ["Timeout", duration(of.timeout_s * 1e6)], ["Retries", String(of.max_retries)], ["Idle containers end after", duration(of.scaledown_window_s * 1e6)], ["Image", html`<a href=${`/images/${of.image_id}`}>${of.image_id.slice(0, 16)}</a>`],
 ]} />`;
 
-/** @param {{of: any, name: string, exact: string, sharing: Partial<api.SharingInfo>}} props */
+/** @param {{of: api.FunctionDetails, name: string, exact: string, sharing: Partial<api.SharingInfo>}} props */
 function Scale({ of, name, exact, sharing }) {
-  const [least, setLeast] = useState(String(of.min_containers));
-  const [most, setMost] = useState(String(of.max_containers ?? ""));
-  return html`<${Action} text="Scale" what=${`How many containers may ${whose(sharing.owner, `function ${name}`)} have?`} disabled=${lacks(sharing, "change")} method="PATCH" path=${`/functions/${of.id}/autoscaler`} body=${() => ({ min_containers: Number(least), ...(most && { max_containers: Number(most) }) })}
-    done="It has new limits" command=${`hostctl function scale ${exact} --min ${least || 0}${most && ` --max ${most}`}`} consequence="This holds until the app is deployed again.">
-    <label>At least <input type="number" min="0" required value=${least} onInput=${(/** @type {any} */ e) => setLeast(e.target.value)} /></label>
-    <label>At most <input type="number" min="1" placeholder="any number" value=${most} onInput=${(/** @type {any} */ e) => setMost(e.target.value)} /></label>
+  /** @param {import("../lib/form.js").Form} form */
+  const body = ({ values: { least, most }, changed }) => ({
+    ...(changed.includes("least") && { min_containers: Number(least) }),
+    ...(changed.includes("most") && (most ? { max_containers: Number(most) } : { lifts_maximum: true })),
+  });
+  /** hostctl cannot lift a maximum. @param {import("../lib/form.js").Form} form */
+  const command = ({ values: { least, most }, changed }) =>
+    most || !changed.includes("most") ? `hostctl function scale ${exact} --min ${least || 0}${most && ` --max ${most}`}` : "";
+  return html`<${Action} text="Scale" what=${`How many containers may ${whose(sharing.owner, `function ${name}`)} have?`} disabled=${lacks(sharing, "change")} method="PATCH" path=${`/functions/${of.id}/autoscaler`}
+    fields=${{ least: String(of.min_containers), most: String(of.max_containers ?? "") }} needsChange body=${body}
+    done="It has new limits" command=${command} consequence="This holds until the app is deployed again.">
+    <${Field} name="least" label="At least" api="min_containers" type="number" min="0" required />
+    <${Field} name="most" label="At most" api="max_containers" type="number" min="1" placeholder="any number" />
   <//>`;
 }
 

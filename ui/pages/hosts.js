@@ -1,9 +1,10 @@
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { driverInWords } from "../lib/drivers.js";
 import { bytes } from "../lib/fmt.js";
+import { Field } from "../lib/form.js";
 import { useResource } from "../lib/live.js";
-import { Empty, Meter, Page, Secret, State } from "../lib/page.js";
+import { Empty, Meter, Page, reveal, State } from "../lib/page.js";
 import { List } from "../lib/table.js";
 
 /** @param {any} host */
@@ -19,7 +20,7 @@ function gpusOf(host) {
 
 /** @param {{host: any, inList?: boolean}} props inList: what cannot be undone is on the host's own page alone */
 export function Actions({ host, inList }) {
-  const change = { method: "PATCH", path: `/hosts/${host.id}`, needs: "operator" };
+  const change = { method: "PATCH", path: `/hosts/${host.id}`, needs: "operator", seen: host.state };
   return html`${host.state === "active"
     ? html`<${Action} text="Drain" ...${change} body=${() => ({ state: "draining" })} what=${`Drain ${host.name}?`} done=${`${host.name} takes no new work`} command=${`hostctl host drain ${host.name}`}
         consequence="It gets no new work; what runs there has an hour to finish." />`
@@ -32,14 +33,15 @@ export function Actions({ host, inList }) {
       consequence="It leaves the cluster for good. To come back it has to join again." />`}`;
 }
 
-/** @param {{host: any}} props */
+/** @param {{host: api.HostInfo}} props */
 function Label({ host }) {
-  const [key, setKey] = useState("");
-  const [value, setValue] = useState("");
-  return html`<${Action} text="Set a label" what=${`A label of ${host.name}`} method="PATCH" path=${`/hosts/${host.id}`} needs="operator" body=${() => ({ labels: { [key]: value } })}
-    command=${`hostctl host label ${host.name} ${key || "KEY"}${value ? `=${value}` : "-"}`} consequence="Functions choose hosts by their labels. An empty value removes the label.">
-    <label>Key <input required value=${key} onInput=${(/** @type {any} */ e) => setKey(e.target.value)} /></label>
-    <label>Value <input value=${value} onInput=${(/** @type {any} */ e) => setValue(e.target.value)} /></label>
+  /** @param {import("../lib/form.js").Form} form */
+  const body = ({ values }) => ({ labels: { [values.key]: values.value } });
+  /** @param {import("../lib/form.js").Form} form */
+  const command = ({ values: { key, value } }) => `hostctl host label ${host.name} ${key || "KEY"}${value ? `=${value}` : "-"}`;
+  return html`<${Action} text="Set a label" what=${`A label of ${host.name}`} method="PATCH" path=${`/hosts/${host.id}`} needs="operator" fields=${{ key: "", value: "" }} seen=${host.labels} body=${body}
+    command=${command} done="The label is set" consequence="Functions choose hosts by their labels. An empty value removes the label.">
+    <${Field} name="key" label="Key" api="labels" required /><${Field} name="value" label="Value" />
   <//>`;
 }
 
@@ -62,10 +64,8 @@ const COLUMNS = [
 ];
 
 function Add() {
-  const [command, setCommand] = useState("");
-  return html`<${Action} text="Add a host" what="Add a host" needs="admin" path="/host-tokens" body=${() => ({ uses: 1 })} done="Run the command on the new machine within an hour" command="hostctl host token" after=${(/** @type {any} */ token) => setCommand(token.command)}
-    consequence="This makes a token that lets one machine join within an hour. Whoever has it can join." />
-    <${Secret} title="Run this on the new machine" text=${command} done=${() => setCommand("")} />`;
+  return html`<${Action} text="Add a host" what="Add a host" needs="admin" path="/host-tokens" body=${() => ({ uses: 1 })} done="Run the command on the new machine within an hour" command="hostctl host token" after=${(/** @type {{command: string}} */ token) => reveal("Run this on the new machine", token.command)}
+    consequence="This makes a token that lets one machine join within an hour. Whoever has it can join." />`;
 }
 
 export default function Hosts() {

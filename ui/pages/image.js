@@ -6,7 +6,7 @@ import { bytes, count, digits, stepText } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Meter, Page, Tabs } from "../lib/page.js";
-import { go, query, setQuery } from "../lib/router.js";
+import { query, setQuery } from "../lib/router.js";
 import { who } from "../lib/session.js";
 import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
@@ -20,7 +20,7 @@ export default function Image({ id }) {
   const image = shown.data;
   const tab = query("tab", "made");
   const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what=${`Delete ${whose(image.owners?.join(" and "), `image ${image.names[0] ?? image.id}`)}?`} disabled=${!image.owners?.includes(who.value?.name) && lacks(sharing, "change")} done="The image is deleted" command=${`hostctl image delete ${id}`}
-    consequence=${`${image.used_by?.length ? `It is used by ${image.used_by.join(", ")}. ` : ""}Functions that use it build it again when they run.`} after=${() => go("/images")} />`;
+    consequence=${`${image.used_by?.length ? `It is used by ${image.used_by.join(", ")}. ` : ""}Functions that use it build it again when they run.`} opens=${() => "/images"} />`;
   const commands = /** @type {Record<string, string>} */ ({ tree: `hostctl image tree ${id} ${query("path", "/")}`, reads: `hostctl image reads ${id}` });
   return html`<${Page} title=${image ? (image.names[0] ?? image.title) || id : id} crumbs=${[["Images", "/images"]]} actions=${image && html`<a class="button" href=${`/images/overlap?images=${id}`}>Compare</a><${Sharing} kind="image" of=${{ ...sharing, id: image.id, name: image.names[0] ?? image.title }} />${remove}`} command=${!image ? "" : commands[tab] ?? `hostctl image show ${id}`}>
     ${sharing.access === "none" ? html`<${Private} of=${sharing} />` : html`<${Loaded} of=${shown}>${() => html`

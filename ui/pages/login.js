@@ -30,7 +30,7 @@ async function finishAtProvider() {
     const detail = begun ? `the provider has not signed you in: ${answer.get("error_description") ?? answer.get("error") ?? "it gave no reason"}` : "this sign-in did not begin in this tab";
     throw new APIError({ code: "unauthenticated", detail, hint: "sign in again", status: 401 });
   }
-  await request("POST", "/sign-in/finish", { attempt: begun.attempt, code, state, iss: answer.get("iss") }, 60_000);
+  await request("POST", "/sign-in/finish", { attempt: begun.attempt, code, state, iss: answer.get("iss") }, { timeoutMs: 60_000 });
   proceed(begun.next);
 }
 
@@ -64,10 +64,17 @@ export default function Login() {
     history.replaceState(null, "", location.pathname + location.search);
     enter(given);
   }, []);
+  useEffect(() => {
+    // `hostctl open` signs the browser in through another tab, and this one then goes on too.
+    const look = () => query("next") && request("GET", "/session").then(() => proceed(query("next")), () => {});
+    addEventListener("focus", look);
+    return () => removeEventListener("focus", look);
+  }, []);
   /** @param {Event} event */
   const submit = (event) => (event.preventDefault(), enter(code));
   return html`<main class="login" id="page">
     <h1>Sign in to hostd</h1>
+    ${query("ended") && html`<p class="banner" role="status">Your session has ended. After you have signed in, you return to your page.</p>`}
     ${error ? html`<${Failure} error=${error} />` : null}
     <${Provider} options=${options} failed=${setError} />
     <p>On your laptop or on a host, <code>hostctl open</code> signs a browser in. If you are new here, ask an admin for an invitation.</p>

@@ -7,7 +7,7 @@ import { useResource } from "../lib/live.js";
 import { plain } from "../lib/logview.js";
 import { whose } from "../lib/owners.js";
 import { Ago, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
-import { go, query, setQuery } from "../lib/router.js";
+import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Terminal } from "../lib/terminal.js";
@@ -21,7 +21,7 @@ export default function Sandbox({ id }) {
   const thing = whose(one?.owner, `sandbox ${one?.name ?? id}`);
   const refused = refusal("user") || lacks(sharing, "change");
   const tab = query("tab", runs && !refused ? "run" : "about");
-  const snapshot = runs && html`<${Action} text="Snapshot" path=${`/sandboxes/${id}/snapshot`} what=${`Make an image of the files of ${thing}?`} disabled=${refused} command=${`hostctl sandbox snapshot ${id}`} after=${(/** @type {any} */ made) => go(`/images/${made.image_id}`)}
+  const snapshot = runs && html`<${Action} text="Snapshot" path=${`/sandboxes/${id}/snapshot`} what=${`Make an image of the files of ${thing}?`} disabled=${refused} command=${`hostctl sandbox snapshot ${id}`} done="The snapshot is among the images" opens=${(/** @type {{image_id: string}} */ made) => `/images/${made.image_id}`}
     consequence="New sandboxes and functions can begin with what is in it now. It goes on." />`;
   const end = runs && html`<${Action} text="End" danger path=${`/sandboxes/${id}/terminate`} what=${`End ${thing}?`} disabled=${refused} done="The sandbox has ended" command=${`hostctl sandbox stop ${id}`}
     consequence="Its files are lost, unless a snapshot was made." />`;

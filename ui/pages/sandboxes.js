@@ -1,10 +1,10 @@
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
-import { request } from "../lib/api.js";
+import { Field, NAME } from "../lib/form.js";
 import { useResource } from "../lib/live.js";
-import { defaultImage, PLAIN_DEBIAN } from "../lib/new_workspace.js";
+import { buildImage, PLAIN_DEBIAN } from "../lib/image_choice.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
-import { go, query, setQuery } from "../lib/router.js";
+import { query, setQuery } from "../lib/router.js";
 import { List, OWNER } from "../lib/table.js";
 import { nameOf } from "./overlap.js";
 
@@ -19,18 +19,26 @@ const COLUMNS = [
 ];
 
 function Create() {
+  /** @type {api.ImageInfo[]} */
   const images = useResource("/images", "state").data?.items ?? [];
-  const [name, setName] = useState("");
-  const [image, setImage] = useState("");
-  const [minutes, setMinutes] = useState("60");
-  const create = async () => request("POST", "/sandboxes", { image_id: image || (await defaultImage(PLAIN_DEBIAN, { kind: "sandbox" })), name: name || null, timeout_s: Number(minutes) * 60 });
-  return html`<${Action} text="New sandbox" what="New sandbox" run=${create} after=${(/** @type {any} */ made) => go(`/sandboxes/${made.id}`)}
-    command=${`hostctl sandbox create${image && ` --image ${image}`}${name && ` --name ${name}`} --timeout-s ${Number(minutes) * 60}`}>
-    <label>Image <select value=${image} onChange=${(/** @type {any} */ e) => setImage(e.target.value)}>
-      <option value="">Debian with Python</option>${images.map((/** @type {any} */ each) => html`<option value=${each.id}>${nameOf(each)}</option>`)}
-    </select></label>
-    <label>Name, if it needs one <input pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-    <label>Minutes until it ends <input type="number" min="1" max="10080" required value=${minutes} onInput=${(/** @type {any} */ e) => setMinutes(e.target.value)} /></label>
+  const options = [["", "Debian with Python"], ...images.map((each) => [each.id, nameOf(each)])];
+  /** @param {import("../lib/action.js").Attempt} attempt */
+  async function create({ form, signal, send }) {
+    const { image, name, minutes } = form.values;
+    const id = image || (await buildImage(PLAIN_DEBIAN, { kind: "sandbox" }, signal));
+    return send("POST", "/sandboxes", { image_id: id, name: name || null, timeout_s: Number(minutes) * 60 });
+  }
+  /** @param {import("../lib/form.js").Form} form */
+  const command = ({ values: { image, name, minutes } }) =>
+    `hostctl sandbox create${image && ` --image ${image}`}${name && ` --name ${name}`}` +
+    ` --timeout-s ${Number(minutes) * 60}`;
+  return html`<${Action} text="New sandbox" what="New sandbox" run=${create} command=${command}
+    fields=${{ image: "", name: "", minutes: "60" }} done="The sandbox runs"
+    opens=${(/** @type {api.SandboxInfo} */ made) => `/sandboxes/${made.id}`}>
+    <${Field} name="image" label="Image" options=${options} />
+    <${Field} name="name" label="Name, if it needs one" ...${NAME} />
+    <${Field} name="minutes" label="Minutes until it ends" api="timeout_s" type="number" min="1"
+      max="10080" required />
   <//>`;
 }
 

@@ -63,7 +63,7 @@ function Runs({ schedule, day, disabled }) {
     const text = run.id ? "Run again" : "Run";
     return html`<${Action} text=${text} what=${`${text} for ${run.due.slice(0, 19).replace("T", " ")}?`} path=${backfill}
       consequence="The run gets this due time, and the present version of the code." body=${() => ({ first: run.due, last: run.due })}
-      command=${`hostctl schedule run ${schedule.function} --from ${run.due} --to ${run.due}`} disabled=${disabled} done="The run is queued" />`;
+      command=${`hostctl schedule run ${schedule.function} --from ${run.due} --to ${run.due}`} disabled=${disabled} seen=${run.id} done="The run is queued" />`;
   };
   /** @type {{name: string, of: (run: api.ScheduleRun) => unknown, [option: string]: unknown}[]} */
   const columns = [

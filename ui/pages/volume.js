@@ -9,7 +9,7 @@ import { bytes, digits } from "../lib/fmt.js";
 import { changed, useResource } from "../lib/live.js";
 import { typedName, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
-import { go, query, setQuery } from "../lib/router.js";
+import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
@@ -29,7 +29,7 @@ export default function Volume({ id }) {
   const name = volume?.name || sharing.name || id;
   const ref = volume ? typedName(volume) : id;
   const thing = whose(volume?.owner, `volume ${name}`);
-  const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}?if_unused=1`} what=${`Delete ${thing}?`} disabled=${lacks(volume, "own")} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
+  const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}?if_unused=1`} what=${`Delete ${thing}?`} disabled=${lacks(volume, "own")} typed=${name} done="The volume is deleted" opens=${() => "/volumes"}
     consequence="For a day it can be brought back; then all its files and versions are lost." command=${`hostctl volume delete ${ref}`} />`;
   return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${ChangeKind} volume=${volume} /><${Sharing} kind="volume" of=${volume} />${remove}`} command=${!volume ? "" : tab === "conflicts" ? `hostctl volume conflicts ${ref}` : `hostctl volume ls ${ref} /${query("path")}`}>
     ${sharing.access === "none" ? html`<${Private} of=${sharing} />` : html`<${Loaded} of=${shown}>${() => html`
@@ -69,7 +69,7 @@ function Files({ volume, thing }) {
       : html`<button class="link-like" onClick=${() => setQuery({ file: file.path })}>${last(file)}</button>` },
     { name: "Size", right: true, by: (/** @type {any} */ file) => file.size_bytes, of: (/** @type {any} */ file) => (file.type === "file" ? bytes(file.size_bytes) : "–") },
     { name: "Changed", right: true, by: (/** @type {any} */ file) => file.mtime_ns, of: (/** @type {any} */ file) => html`<${Ago} at=${file.mtime_ns / 1000} />` },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ file) => html`<${Action} text="Remove" danger disabled=${refused} path=${`/volumes/${id}/remove`} body=${() => ({ path: file.path, recursive: true })} what=${`Remove ${last(file)} from ${thing}?`} done="It is removed"
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ file) => html`<${Action} text="Remove" danger seen=${[file.tag, file.mtime_ns]} disabled=${refused} path=${`/volumes/${id}/remove`} body=${() => ({ path: file.path, recursive: true })} what=${`Remove ${last(file)} from ${thing}?`} done="It is removed"
       consequence="Earlier versions of the volume keep it." command=${`hostctl volume rm ${typedName(volume)} ${file.path}`} />` },
   ];
   const open = query("file");
@@ -108,7 +108,7 @@ function Versions({ volume, thing }) {
     { name: "Written by", grow: true, of: (/** @type {any} */ each) => (each.writer === "live" ? "its directory" : each.writer ? html`<a class="mono" href=${`/containers/${each.writer}`}>${each.writer}</a>` : "a client") },
     { name: "Read by", of: readersOf },
     { name: "When", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.version === shown.data.items[0].version ? "" : html`<${Action} text="Restore" disabled=${lacks(volume, "own")} path=${`/volumes/${id}/restore`} body=${() => ({ version: each.version })}
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.version === shown.data.items[0].version ? "" : html`<${Action} text="Restore" seen=${shown.data.items[0].writer || shown.data.items[0].version} disabled=${lacks(volume, "own")} path=${`/volumes/${id}/restore`} body=${() => ({ version: each.version })}
       what=${`Restore version ${each.version} of ${thing}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${typedName(volume)} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => String(each.version)} />`}<//>`;

@@ -1,8 +1,9 @@
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { bytes } from "../lib/fmt.js";
+import { Field, NAME } from "../lib/form.js";
 import { useResource } from "../lib/live.js";
-import { flagOf, KIND, KindChoice, liveSettings } from "../lib/volume_kind.js";
+import { flagOf, KIND, kindChoice, liveSettings } from "../lib/volume_kind.js";
 import { notYours } from "../lib/owners.js";
 import { Ago, Empty, Page } from "../lib/page.js";
 import { SHARING } from "../lib/sharing.js";
@@ -17,22 +18,30 @@ const COLUMNS = [
   { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
 ];
 
+/** @typedef {import("../lib/form.js").Form} Form */
+
 function Create() {
-  const [name, setName] = useState("");
-  const [kind, setKind] = useState("versioned");
-  return html`<${Action} text="New volume" what="New volume" path="/objects" body=${() => ({ kind: "volume", name, create: "new", live: liveSettings(kind) })} done=${`${name} is there`} command=${`hostctl volume create ${name || "NAME"}${kind === "versioned" ? "" : flagOf(kind)}`}
+  /** @param {Form} form */
+  const body = ({ values: { name, kind } }) => ({ kind: "volume", name, create: "new", live: liveSettings(kind) });
+  /** @param {Form} form */
+  const command = ({ values: { name, kind } }) => `hostctl volume create ${name || "NAME"}${kind === "versioned" ? "" : flagOf(kind)}`;
+  /** @param {Form} form */
+  const fields = (form) => html`<${Field} name="name" label="Name" required ...${NAME} />
+    ${kindChoice(form)}`;
+  return html`<${Action} text="New volume" what="New volume" path="/objects" body=${body}
+    fields=${{ kind: "versioned" }} done="The volume is there" command=${command}
     consequence="It is private until you share it. Every version of its files can be restored.">
-    <label>Name <input required pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-    <${KindChoice} kind=${kind} choose=${setKind} />
-  <//>`;
+    ${fields}<//>`;
 }
 
-/** @param {{volume: any}} props */
+/** @param {{volume: api.DeletedVolume}} props */
 function Undelete({ volume }) {
-  const [name, setName] = useState(volume.name);
-  return html`<${Action} text="Bring back" what=${`Bring back volume ${volume.name}?`} path=${`/deleted-volumes/${volume.id}/undelete`} body=${() => ({ name })} disabled=${notYours(volume.owner)}
-    done=${`${name} is back`} command=${`hostctl volume undelete ${volume.id}`} consequence="It gets all its files and versions again.">
-    <label>Name <input required value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
+  return html`<${Action} text="Bring back" what=${`Bring back volume ${volume.name}?`}
+    path=${`/deleted-volumes/${volume.id}/undelete`} disabled=${notYours(volume.owner)}
+    fields=${{ name: volume.name }} body=${(/** @type {Form} */ form) => form.values}
+    done="The volume is back" command=${`hostctl volume undelete ${volume.id}`}
+    consequence="It gets all its files and versions again.">
+    <${Field} name="name" label="Name" required />
   <//>`;
 }
 

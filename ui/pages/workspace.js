@@ -3,7 +3,7 @@ import { Warnings } from "../lib/conflicts.js";
 import { duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
-import { go, query, setQuery } from "../lib/router.js";
+import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { Terminal } from "../lib/terminal.js";
 import { LASTING_SHELL } from "../lib/workspace_tools.js";
@@ -30,7 +30,7 @@ export default function Workspace({ id }) {
   const one = shown.data;
   const tab = query("tab", "about");
   const actions = one && html`<${Open} workspace=${one} tool="jupyter" name="JupyterLab" /><${Open} workspace=${one} tool="code" name="VS Code" />
-    <${StartOrStop} workspace=${one} /><${Delete} workspace=${one} after=${() => go("/workspaces")} />`;
+    <${StartOrStop} workspace=${one} /><${Delete} workspace=${one} opens=${() => "/workspaces"} />`;
   return html`<${Page} title=${one?.name ?? id} badge=${one && html`<${State} state=${one.state} />`} crumbs=${[["Workspaces", "/workspaces"]]} actions=${actions} command=${`hostctl workspace show ${one?.name ?? id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Warnings} of=${one} />

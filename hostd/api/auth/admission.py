@@ -256,6 +256,12 @@ def standing_of(request: web.Request, role: Role) -> Standing:
     return Standing() if identity is None else Standing.of(identity, role)
 
 
+def is_from_browser(request: web.Request) -> bool:
+    """Whether a browser's session has admitted the request."""
+    identity = request.get(_IDENTITY)
+    return identity is not None and identity.via == "browser"
+
+
 def is_viewer(request: web.Request) -> bool:
     """Whether who asks may only look."""
     identity = request.get(_IDENTITY)

@@ -55,9 +55,9 @@ async def update_autoscaler(
     reference = _reference(dispatcher, request)
     old = dispatcher.function_details(reference)
     dispatcher.update_autoscaler(reference, update)
-    for name in update.__struct_fields__:
-        if (new := getattr(update, name)) is not None:
-            note_change(request, name, getattr(old, name), new)
+    new = dispatcher.function_details(reference)
+    for name in ("min_containers", "max_containers", "buffer_containers", "scaledown_window_s"):
+        note_change(request, name, getattr(old, name), getattr(new, name))
     return dispatcher.function_stats(reference)
 
 

@@ -11,15 +11,12 @@ import re
 import shlex
 from collections.abc import Sequence
 
-from hostd.cli.jobs.unawaited import refuse_unawaited_workers
 from hostd.errors import InvalidError
 from hostd.sdk.platform.files import upload_mode
-from hostd.sdk.submission.job_script import SUFFIXES, find_script, script_position
+from hostd.sdk.submission.job_script import SUFFIXES, Script, find_script, script_position
+from hostd.shared.command_lines import ASSIGNMENT, BUILTINS, shell_for, split_line
 
-_ASSIGNMENT = r"[A-Za-z_][A-Za-z0-9_]*=.*"
-_SHELL_SYNTAX = r"[|&;<>()$`*?~#\n]|\{.*\}"
 _OPERATORS = ("&&", "||", "|", ">", ">>", "2>&1", "&>")
-_BUILTINS = ("cd", "source", ".", "export", "set", "ulimit", "exec", "for", "if", "while")
 _INTERPRETERS = {".r": "Rscript", ".jl": "julia", ".js": "node", ".pl": "perl", ".rb": "ruby"}
 _PACKAGES = "give the job its packages with --project, --pip, --requirements or --image"
 
@@ -34,19 +31,24 @@ def as_command(typed: Sequence[str]) -> tuple[list[str], list[str]]:
     """
     words, variables = list(typed), []
     while words:
-        if words[1:] and re.fullmatch(_ASSIGNMENT, words[0], re.DOTALL):
+        if words[1:] and re.fullmatch(ASSIGNMENT, words[0], re.DOTALL):
             variables.append(words.pop(0))
         elif _is_line(words[0]):
             words[:1] = _split(words[0], has_arguments=len(words) > 1)
         else:
             break
-    if not words or not words[0].strip() or re.fullmatch(_ASSIGNMENT, words[0]):
+    if not words or not words[0].strip() or re.fullmatch(ASSIGNMENT, words[0]):
         raise InvalidError(
             "there is no command to run", hint="hostctl submit [OPTIONS] [NAME=VALUE] COMMAND"
         )
     _refuse_shell_words(words)
     _refuse_other_files(words)
     return words, variables
+
+
+def is_shell_script(script: Script) -> bool:
+    """Return whether a shell runs a script."""
+    return script.path.endswith(".sh") or bool(re.match(r"#!.*[/ ](?:ba|da|z)?sh\b", script.text))
 
 
 def _is_line(word: str) -> bool:
@@ -63,17 +65,9 @@ def _is_line(word: str) -> bool:
 def _split(line: str, *, has_arguments: bool) -> list[str]:
     from hostd.sdk.platform.arguments import split_command
 
-    try:
-        words = split_command(line)
-    except ValueError:
-        raise InvalidError(f"a quotation in {line!r:.80} has no end") from None
+    words = split_line(line, split_command)
     _refuse_activation(words)
-    if re.search(_SHELL_SYNTAX, line) or words[0] in _BUILTINS:
-        refuse_unawaited_workers("the line", line)
-        # sh lacks "source", and only some images lack bash.
-        shell = ["bash" if "source" in words else "sh"]
-        if "|" in line.replace("||", ""):  # The host prefers bash for it (jobs/pipelines.py).
-            shell = ["sh", "-o", "pipefail"]
+    if shell := shell_for(line, words):
         return [*shell, "-c", f'{line} "$@"', shell[0]] if has_arguments else [*shell, "-c", line]
     if _is_line(words[0]):
         raise InvalidError(f"{words[0]!r:.80} is not a file in {os.getcwd()}")
@@ -94,7 +88,7 @@ def _refuse_activation(words: Sequence[str]) -> None:
 def _refuse_shell_words(words: Sequence[str]) -> None:
     first = words[0]
     _refuse_activation(words)
-    if first in _BUILTINS and not (first == "." and len(words) == 1):
+    if first in BUILTINS and not (first == "." and len(words) == 1):
         raise InvalidError(
             f"{first} is a command of the shell, not a program",
             hint="put the whole line in quotes: hostctl submit 'cd src && python train.py'",

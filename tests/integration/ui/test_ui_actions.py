@@ -71,7 +71,7 @@ def test_work_is_stopped_and_scaled(tab, host, api, tmp_path):
         gone = f"containers/{call['container_id']}"
         wait_for("the container is gone", lambda: api(gone)["state"] == "exited")
 
-        act(one.open(f"/calls/{call['id']}"), "Cancel")
+        act(one.open(f"/calls/{call['id']}"), "Cancel call")
         wait_for("it is cancelled", lambda: api(f"calls/{call['id']}")["state"] == "cancelled")
         assert api(f"calls/{call['id']}/inputs")["total"] == 1
     finally:
@@ -203,7 +203,7 @@ def test_an_action_may_take_minutes_and_says_when_its_outcome_is_unknown(tab, ap
     page.evaluate("window.neededMs = 86_400_000")
     for place in ("main", "dialog"):
         page.locator(place).get_by_role("button", name="Collect garbage").click()
-    expect(page.locator("dialog")).to_contain_text("it may still make the change")
+    expect(page.locator("dialog")).to_contain_text("may still make it")
     page.keyboard.press("Escape")
     expect(page.locator("dialog")).to_have_count(0)
     page.evaluate("window.neededMs = 600_000")

@@ -203,7 +203,7 @@ def test_demoting_an_admin_lists_their_members_and_the_events_can_be_searched(ta
     row.get_by_role("button", name="Change role").click()
     page.locator("dialog select").select_option("user")
     page.locator("dialog").get_by_role("button", name="Change role").click()
-    expect(page.locator("dialog pre")).to_contain_text("review dora (user)")
+    expect(page.locator(".notes")).to_contain_text("review dora (user)")
 
     page.goto(urljoin(page.url, "/events"))
     page.get_by_label("About a person or thing").press_sequentially("boss")

@@ -120,7 +120,7 @@ def test_a_schedule_offers_a_run_in_place_of_a_release(tab, host):
     expect(page.get_by_role("button", name="Release")).to_have_count(0)
     page.get_by_role("button", name="Run now").click()
     expect(page.get_by_text("A run of yearly is due")).to_be_visible()
-    act(page, "Cancel")
+    act(page, "End schedule")
 
 
 TRAINER = """

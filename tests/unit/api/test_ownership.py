@@ -345,7 +345,7 @@ def test_a_directory_with_an_owner_is_theirs_alone(path, owner, is_allowed):
 
 FREE = (
     *("/blobs", "/builds/{id}/agent", "/environments"),
-    *("/objects/heartbeat", "/secrets/seal", "/web-relay", "/models/chat"),
+    *("/objects/heartbeat", "/secrets/seal", "/web-relay", "/models/chat", "/parse/"),
 )
 """About what has no owner, or what every user may do."""
 CHECKED_BY_HANDLER = (

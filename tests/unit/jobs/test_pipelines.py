@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from hostd.cli.jobs.submit_words import as_command
-from hostd.cli.jobs.unawaited import refuse_unawaited_workers
 from hostd.errors import InvalidError
 from hostd.jobs.pipelines import with_pipefail
+from hostd.shared.unawaited import refuse_unawaited_workers
 
 CHATTY = f"{sys.executable} -c 'for n in range(10**6): print(n)' 2>/dev/null"
 CRASHES = "sh -c 'echo began; exit 3'"

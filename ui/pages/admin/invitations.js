@@ -1,44 +1,52 @@
 // Invites people, and lists those who have not accepted yet.
-import { html, useState } from "../../vendor/preact.js";
+import { html } from "../../vendor/preact.js";
 import { Action } from "../../lib/action.js";
 import { moment } from "../../lib/fmt.js";
-import { useForm } from "../../lib/form.js";
+import { Field } from "../../lib/form.js";
 import { commandLine } from "../../lib/jobs.js";
 import { useResource } from "../../lib/live.js";
 import { useOriginForOthers } from "../../lib/origin.js";
-import { Empty, Secret } from "../../lib/page.js";
+import { Empty, reveal } from "../../lib/page.js";
 import { ROLES } from "../../lib/session.js";
 import { List } from "../../lib/table.js";
 
+/** @typedef {import("../../lib/form.js").Form} Form */
+
+const ROLE_TEXTS = [["", "user, or the role that they have"], ...ROLES.map((e) => [e, e])];
+
+/** @param {Form} form */
+const namesOf = ({ values }) => values.names.split(/[\s,;]+/).filter(Boolean);
+
+/** @param {Form} form */
+const bodyOf = (form) => ({
+  people: namesOf(form).map((name) => ({ name, role: form.values.role || null })),
+});
+
+/** @param {Form} form */
+function commandOf(form) {
+  const { role } = form.values;
+  return `hostctl user invite ${commandLine(namesOf(form)) || "NAME"}${role && ` --role ${role}`}`;
+}
+
 /** @param {{again?: string}} props `again` names a person whose link is to be replaced. */
 export function Invite({ again = "" }) {
-  const { values, field, reset } = useForm({ names: again, role: "" });
-  const [links, setLinks] = useState("");
   const origin = useOriginForOthers();
   /** @type {api.ClientCommand | undefined} */
   const client = useResource("/client", "state").data;
-  const names = values.names.split(/[\s,;]+/).filter(Boolean);
-  const shown = names.length ? names : ["NAME"];
-  const people = names.map((name) => ({ name, role: values.role || null }));
   /** @param {api.Page<api.InvitationInfo>} made */
   const show = (made) => {
-    setLinks(made.items.map((each) => `${each.user} ${origin}${each.path}`).join("\n"));
-    reset();
+    const links = made.items.map((each) => `${each.user} ${origin}${each.path}`);
+    reveal("Send each person their own link", links.join("\n"));
   };
-  const role = values.role && ` --role ${values.role}`;
-  return html`
-    <${Action} text=${again ? "Invite again" : "Invite people"} what="Invite people" needs="admin"
-      path="/invitations" body=${() => ({ people })} after=${show}
-      command=${`hostctl user invite ${commandLine(shown)}${role}`}
-      consequence="Each person gets a link that works once, and that replaces their last one.">
-      <label>User names <textarea required placeholder="alice bob" ...${field("names")} /></label>
-      <label>Role <select ...${field("role")}>
-        <option value="">user, or the role that they have</option>
-        ${ROLES.map((each) => html`<option value=${each}>${each}</option>`)}
-      </select></label>
-      ${client?.hint && html`<p class="banner warn">${client.hint}</p>`}
-    <//>
-    <${Secret} title="Send each person their own link" text=${links} done=${() => setLinks("")} />`;
+  return html`<${Action} text=${again ? "Invite again" : "Invite people"} what="Invite people"
+    needs="admin" path="/invitations" fields=${{ names: again, role: "" }} body=${bodyOf}
+    after=${show} command=${commandOf}
+    consequence="Each person gets a link that works once, and that replaces their last one.">
+    <${Field} name="names" label="User names" api="people" required rows="2"
+      placeholder="alice bob" />
+    <${Field} name="role" label="Role" options=${ROLE_TEXTS} />
+    ${client?.hint && html`<p class="banner warn">${client.hint}</p>`}
+  <//>`;
 }
 
 /** @type {import("../../lib/table.js").Column<api.UserInfo>[]} */

@@ -1,7 +1,7 @@
 // The lab's settings: each value in effect, where it comes from, and the forms that change it.
 import { html } from "../../vendor/preact.js";
 import { Action } from "../../lib/action.js";
-import { useForm } from "../../lib/form.js";
+import { Field } from "../../lib/form.js";
 import { commandLine } from "../../lib/jobs.js";
 import { useResource } from "../../lib/live.js";
 import { Ago, Loaded } from "../../lib/page.js";
@@ -45,10 +45,16 @@ function Deletions({ setting, value }) {
 /** @param {{setting: api.LabSetting}} props */
 function Actions({ setting }) {
   const { id, choices, is_secret: isSecret } = setting;
-  const { values, field, reset } = useForm({ value: isSecret ? "" : setting.value });
-  const common = { needs: "admin", path: `/cluster/settings/${id}`, after: reset };
+  const common = { needs: "admin", path: `/cluster/settings/${id}`, seen: setting.changed_at_us };
   const kind = isSecret ? { type: "password", autocomplete: "new-password", required: true } : {};
-  const options = choices.map((each) => html`<option value=${each}>${each}</option>`);
+  const options = choices.length ? choices.map((each) => [each, each]) : undefined;
+  /** @param {import("../../lib/form.js").Form} form */
+  const fields = ({ values }) => html`
+    <${Field} name="value" label="Value" options=${options} ...${kind} />
+    <${Deletions} setting=${setting} value=${values.value} />`;
+  /** @param {import("../../lib/form.js").Form} form */
+  const command = ({ values }) =>
+    `hostctl cluster set ${commandLine([id, isSecret ? "-" : values.value])}`;
   return html`
     ${setting.source === "lab" && titleOf(setting) !== "Switches" && html`
       <${Action} key="reset" text="Reset" what=${`Reset ${id}?`} method="DELETE" ...${common}
@@ -57,14 +63,9 @@ function Actions({ setting }) {
         <${Deletions} setting=${setting} />
       <//>`}
     <${Action} key="change" text="Change" what=${`Change ${id}`} method="PUT" ...${common}
-      body=${() => values} consequence=${`${setting.meaning} ${effectOf(setting)}`}
-      command=${`hostctl cluster set ${commandLine([id, isSecret ? "-" : values.value])}`}
-      done=${`${id} is set`}>
-      <label>Value ${choices.length
-        ? html`<select ...${field("value")}>${options}</select>`
-        : html`<input ...${kind} ...${field("value")} />`}</label>
-      <${Deletions} setting=${setting} value=${values.value} />
-    <//>`;
+      fields=${{ value: isSecret ? "" : setting.value }} command=${command} done=${`${id} is set`}
+      body=${(/** @type {import("../../lib/form.js").Form} */ form) => form.values}
+      consequence=${`${setting.meaning} ${effectOf(setting)}`}>${fields}<//>`;
 }
 
 /** @param {api.LabSetting} setting */

@@ -2,8 +2,8 @@
 import { html } from "../../vendor/preact.js";
 import { Action } from "../../lib/action.js";
 import { count, digits } from "../../lib/fmt.js";
-import { useForm } from "../../lib/form.js";
-import { commandLine, tellNotes } from "../../lib/jobs.js";
+import { Field } from "../../lib/form.js";
+import { commandLine } from "../../lib/jobs.js";
 import { useResource } from "../../lib/live.js";
 import { Empty } from "../../lib/page.js";
 import { List } from "../../lib/table.js";
@@ -27,34 +27,48 @@ function pathOf(name) {
   return `/shares/${kind}/${encodeURIComponent(bare)}`;
 }
 
+/** @typedef {import("../../lib/form.js").Form} Form */
+
+/** A group is no member of a group. @param {Form} form */
+const shownFields = ({ values }) =>
+  FIELDS.filter(({ key }) => key !== "group" || !values.name.startsWith("@"));
+
+/** @param {Form} form */
+const changedFields = (form) => shownFields(form).filter(({ key }) => form.changed.includes(key));
+
+/** @param {Form} form */
+function bodyOf(form) {
+  const changes = changedFields(form).map(({ key, step }) => {
+    const text = form.values[key];
+    if (text === "") return [key, null];
+    return [key, step ? Number(text) : text.replace(/^@/, "")];
+  });
+  return Object.fromEntries(changes);
+}
+
+/** @param {Form} form */
+function commandOf(form) {
+  const { values } = form;
+  const flags = changedFields(form).flatMap((e) => (values[e.key] ? [e.flag, values[e.key]] : []));
+  return `hostctl share set ${commandLine([values.name || "NAME", ...flags])}`;
+}
+
 /** @param {{share?: api.ShareInfo}} props Without a share, the form asks whose it is. */
 export function SetShare({ share }) {
   const before = Object.fromEntries(FIELDS.map(({ key }) => [key, String(share?.rule[key] ?? "")]));
   before.name = share ? nameOf(share) : "";
-  const { values, field, reset } = useForm(before);
-  const fields = FIELDS.filter(({ key }) => key !== "group" || !values.name.startsWith("@"));
-  // Only edited fields are sent, so that the rest of an existing rule stays as it is.
-  const edited = fields.filter(({ key }) => values[key] !== before[key]);
-  const change = edited.map(({ key, step }) => {
-    if (values[key] === "") return [key, null];
-    return [key, step ? Number(values[key]) : values[key].replace(/^@/, "")];
-  });
-  const flags = edited.flatMap(({ key, flag }) => (values[key] ? [flag, values[key]] : []));
-  /** @param {api.ShareInfo} changed */
-  const after = (changed) => {
-    tellNotes(changed);
-    reset();
-  };
+  /** @param {(typeof FIELDS)[number]} field */
+  const draw = ({ key, label, step }) => html`<${Field} key=${key} name=${key} label=${label}
+    ...${step ? { type: "number", min: 0, step } : {}} />`;
+  /** @param {Form} form */
+  const fields = (form) => html`
+    ${!share && html`<${Field} name="name" label="User, or @group" required />`}
+    <div class="pairs">${shownFields(form).map(draw)}</div>`;
   return html`<${Action} text=${share ? "Change" : "Set a share"} needs="operator"
-    what=${share ? `The share of ${values.name}` : "Set a share"} done="The share is set"
-    method="PATCH" path=${pathOf(values.name)} body=${() => Object.fromEntries(change)}
-    command=${`hostctl share set ${commandLine([values.name || "NAME", ...flags])}`} after=${after}
-    consequence=${share && "A field that you empty returns to its default."}>
-    ${!share && html`<label>User, or @group <input required ...${field("name")} /></label>`}
-    <div class="pairs">${fields.map(({ key, label, step }) => html`<label key=${key}>
-      ${label} <input ...${step ? { type: "number", min: 0, step } : {}} ...${field(key)} />
-    </label>`)}</div>
-  <//>`;
+    what=${share ? `The share of ${before.name}` : "Set a share"} done="The share is set"
+    method="PATCH" path=${(/** @type {Form} */ form) => pathOf(form.values.name)}
+    fields=${before} needsChange body=${bodyOf} command=${commandOf}
+    consequence=${share && "A field that you empty returns to its default."}>${fields}<//>`;
 }
 
 /** @param {api.ShareInfo} share */
@@ -62,7 +76,7 @@ function actionsOf(share) {
   const name = nameOf(share);
   return share.name && html`<${SetShare} share=${share} />
     <${Action} text="Remove" danger needs="operator" method="DELETE" path=${pathOf(name)}
-      what=${`Remove the rule of ${name}?`} done="The rule is removed"
+      what=${`Remove the rule of ${name}?`} done="The rule is removed" seen=${share.rule}
       consequence="Its weight, guarantee and caps end. Running work goes on." />`;
 }
 

@@ -1,9 +1,9 @@
 // The served models: their state and use, their address, keys, and a box to try one.
-import { html, useState } from "../../vendor/preact.js";
+import { html } from "../../vendor/preact.js";
 import { Action } from "../../lib/action.js";
 import { count, digits, moment } from "../../lib/fmt.js";
 import { useResource } from "../../lib/live.js";
-import { Empty, Loaded, Page, Secret, State } from "../../lib/page.js";
+import { Empty, Loaded, Page, reveal, State } from "../../lib/page.js";
 import { OWNER, Table } from "../../lib/table.js";
 import { TryModel } from "./try_model.js";
 
@@ -41,13 +41,13 @@ const USE = [
 
 /** @param {{model: api.ServedModelInfo}} props The model stands for all of its environment. */
 function Address({ model: { environment, url, hint } }) {
-  const [lines, setLines] = useState("");
   /** @param {api.ProxyTokenInfo} key */
   const show = (key) => {
     const end = moment(key.expires_at_us).slice(0, 16);
     const note = `# This key ends on ${end}. For one that lasts longer, run: hostctl model key\n`;
     const secret = `export OPENAI_API_KEY=${key.id}.${key.secret}`;
-    setLines(`${key.expires_at_us ? note : ""}export OPENAI_BASE_URL=${url}\n${secret}`);
+    const lines = `${key.expires_at_us ? note : ""}export OPENAI_BASE_URL=${url}\n${secret}`;
+    reveal("Copy the key now: it is not shown again", lines);
   };
   if (!url) {
     return html`<p class="banner warn">The models have no address: web.listen is empty.</p>`;
@@ -63,8 +63,6 @@ function Address({ model: { environment, url, hint } }) {
       <${Action} text="New key" path="/proxy-tokens" after=${show}
         body=${() => ({ environments: [environment], name: "models" })} />
     </div>
-    <${Secret} title="Copy the key now: it is not shown again" text=${lines}
-      done=${() => setLines("")} />
   </div>`;
 }
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from hostd.errors import InvalidError
-from hostd.sdk.submission.job_script import Script
 
 _TEXT_OR_COMMENT = r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|(?<!\S)#[^\n]*"""
 _BACKGROUND = r"(?<![&<>|])&(?![&>])"
@@ -15,11 +14,6 @@ _NO_WORK = (
 )
 _PAUSE = r"sleep \d(?:\.\d+)?"
 """A few seconds lie between the starts of two workers. A longer sleep may be meant as a limit."""
-
-
-def is_shell_script(script: Script) -> bool:
-    """Return whether a shell runs a script."""
-    return script.path.endswith(".sh") or bool(re.match(r"#!.*[/ ](?:ba|da|z)?sh\b", script.text))
 
 
 def refuse_unawaited_workers(name: str, text: str) -> None:

@@ -1,0 +1,37 @@
+"""Turns a typed line into the words that a job executes, for ``hostctl submit`` and the web UI."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable
+
+from hostd.errors import InvalidError
+from hostd.shared.unawaited import refuse_unawaited_workers
+
+ASSIGNMENT = r"[A-Za-z_][A-Za-z0-9_]*=.*"
+BUILTINS = ("cd", "source", ".", "export", "set", "ulimit", "exec", "for", "if", "while")
+_SHELL_SYNTAX = r"[|&;<>()$`*?~#\n]|\{.*\}"
+
+
+def split_line(line: str, split: Callable[[str], list[str]] = shlex.split) -> list[str]:
+    """Return the words of a line. Raises InvalidError if a quotation has no end."""
+    try:
+        return split(line)
+    except ValueError:
+        raise InvalidError(f"a quotation in {line!r:.80} has no end") from None
+
+
+def shell_for(line: str, words: list[str]) -> list[str]:
+    """Return the shell to which a line goes with ``-c``, or nothing if its words can be executed.
+
+    Raises:
+        InvalidError: the line would end before the work that it starts.
+    """
+    if not (re.search(_SHELL_SYNTAX, line) or words[0] in BUILTINS):
+        return []
+    refuse_unawaited_workers("the line", line)
+    if "|" in line.replace("||", ""):  # The host prefers bash for it (jobs/pipelines.py).
+        return ["sh", "-o", "pipefail"]
+    # sh lacks "source", and only some images lack bash.
+    return ["bash" if "source" in words else "sh"]
