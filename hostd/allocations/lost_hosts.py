@@ -41,6 +41,8 @@ class HostState(NamedTuple):
     """Without a port."""
     has_other_release: bool = False
     """It answers, but takes no part in the lab until it is upgraded."""
+    drain_until_us: int = 0
+    """When a drain stops what still runs there; 0 if the host is not being emptied."""
     exited: Collection[str] = ()
     """Its daemon is away, but its machine is up and has the ends of these attempts."""
 
@@ -108,6 +110,7 @@ class HostStates:
             is_drained=is_emptied
             and row is not None
             and row.drain_until_us <= self.clock.wall_us(),
+            drain_until_us=row.drain_until_us if is_emptied and row is not None else 0,
             patience_s=self.patience_of(host_id).wait_s,
             address="" if row is None else parse_address(row.address)[0],
             has_other_release=host_id in cluster.other_releases(),

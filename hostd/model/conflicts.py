@@ -29,6 +29,10 @@ COLLISIONS: tuple[ConflictKind, ...] = ("collided", "not_deleted", "undecided")
 COLLIDED = "some of its changes to a volume are not committed, because another writer came first"
 
 
+WarningCode = Literal["crash", "gang", "conflicts", "unsaved", "options"]
+"""What a warning of a job or a workspace is about."""
+
+
 class VolumeAuthor(Reply, frozen=True, kw_only=True):
     """Who has written to a volume. All fields are empty if that is not known."""
 

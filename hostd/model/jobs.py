@@ -15,6 +15,7 @@ from hostd.model.allocations import StartRange, WorkClass
 from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudMode
+from hostd.model.conflicts import WarningCode
 from hostd.model.files import SourceFile
 from hostd.model.gangs import GangEnd, GangNetwork, needs_of
 from hostd.model.hosts import LabelMap
@@ -481,9 +482,12 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     ended_at_us: int | None
     time_s: float
     run_s: float | None = None
-    """Of the attempt that runs, of an array the oldest; of an ended job from start to end."""
+    """Of the attempt that runs, of an array the oldest; of an ended job from start to end.
+    An ended task has the time during which its attempts ran."""
     left_s: float | None = None
     """Until that attempt's time limit."""
+    drain_left_s: float | None = None
+    """Until the deadline of a drain stops it, if that comes before its time limit."""
     hosts: list[str] = []
     """Names of those on which it runs."""
     place: int | None = None
@@ -506,7 +510,9 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     progress: JobProgress | None = None
     """How far a running job is; None: it prints no steps."""
     warnings: list[str] = []
-    """A sentence for each volume in which it has conflicts."""
+    """Sentences about a hidden crash, its gang, its conflicts in volumes, and unsaved files."""
+    warning_codes: list[WarningCode] = []
+    """What each of those is about, in the same order."""
     schedule: Schedule | None = None
     """The job is the template of this schedule. It is held, and only its copies run."""
     template_id: str = ""

@@ -20,6 +20,12 @@ class WorkContainer(Reply, frozen=True, kw_only=True):
     host_id: str
 
 
+class Effects(Reply, frozen=True, kw_only=True):
+    """What an action would do to work, in the sentences that its reply would have as notes."""
+
+    notes: list[str]
+
+
 class WorkInfo(Reply, frozen=True, kw_only=True):
     """One piece of work of any kind."""
 

@@ -8,6 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, Name, Record, Reply
+from hostd.model.conflicts import WarningCode
 from hostd.model.hosts import LabelMap
 from hostd.model.job_files import JobFile
 from hostd.model.objects import Mount, VolumeMount
@@ -128,8 +129,8 @@ class WorkspaceInfo(Reply, frozen=True, kw_only=True):
     deleted_at_us: int = 0
     warnings: list[str] = []
     """Sentences about what it or its saved copy lacks, and about its conflicts in volumes."""
-    notices: list[str] = []
-    """Those of the warnings that are about its options, and not about unsaved files."""
+    warning_codes: list[WarningCode] = []
+    """What each of those is about, in the same order."""
     is_used_for_jobs: bool = False
     gpu_waits: list[str] = []
     """The place in the queue and the reason of each command or notebook that waits for a GPU."""

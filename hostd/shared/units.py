@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Iterable
 
 SECOND, MINUTE, HOUR, DAY = 1, 60, 3_600, 86_400
 BYTE, MIB, GIB = 1, 2**20, 2**30
@@ -284,3 +285,17 @@ def size_text(count: float | None) -> str:
         count /= 1024
         unit += 1
     return f"{count:.0f} {_UNITS[unit]}" if unit == 0 else f"{count:.3g} {_UNITS[unit]}"
+
+
+METRIC_DIGITS = 12
+"""Numbers that agree in so many digits differ only by the rounding of their sums."""
+
+
+def spell_metric(value: float, among: Iterable[float] = ()) -> str:
+    """Return a metric exactly if that is short, and else in enough digits to differ from others."""
+    others = {float(f"{each:.{METRIC_DIGITS}g}") for each in (value, *among)}
+    is_short = float(f"{value:.7g}") == float(f"{value:.{METRIC_DIGITS}g}")
+    digits = 7 if is_short or abs(value) >= 1_000 else 4
+    while digits < METRIC_DIGITS and len({f"{each:.{digits}g}" for each in others}) < len(others):
+        digits += 1
+    return f"{value:.{digits}g}"

@@ -257,8 +257,8 @@ function Dialog({ open }) {
 }
 
 /** Lists what the host expects an action to do to work. @param {{path: string}} props */
-function Effects({ path }) {
-  /** @param {{notes: string[]}} effects */
+export function Effects({ path }) {
+  /** @param {api.Effects} effects */
   const draw = ({ notes }) =>
     notes.length
       ? html`<ul class="effects">${notes.map((note) => html`<li>${note}</li>`)}</ul>`

@@ -48,7 +48,7 @@ function overSteps(options, lines, isLog) {
   const { stroke, grid, ticks, font } = options.axes[0];
   return {
     ...options, series: [{}, ...series], scales: { x: { time: false }, y: isLog ? { distr: 3, range: logRange } : {} },
-    axes: [{ stroke, grid, ticks, font, size: 30, space: 70 }, { ...options.axes[1], size: 56, ...(isLog && { splits: logTicks, filter: (/** @type {any} */ _, /** @type {number[]} */ all) => all }) }],
+    axes: [{ stroke, grid, ticks, font, size: 30, space: 70 }, { ...options.axes[1], size: (/** @type {unknown} */ _, /** @type {string[] | null} */ texts) => Math.max(56, 14 + 7 * Math.max(0, ...(texts ?? []).map((text) => String(text).length))), ...(isLog && { splits: logTicks, filter: (/** @type {any} */ _, /** @type {number[]} */ all) => all }) }],
     cursor: { y: false, focus: { prox: 24 } },
   };
 }

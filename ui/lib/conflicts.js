@@ -2,7 +2,7 @@
 import { html } from "../vendor/preact.js";
 import { lacks } from "./access.js";
 import { Action } from "./action.js";
-import { bytes, digits, moment } from "./fmt.js";
+import { bytes, digits, moment, sentence } from "./fmt.js";
 import { notYours, typedName } from "./owners.js";
 import { Empty, Loaded } from "./page.js";
 import { Table } from "./table.js";
@@ -12,16 +12,29 @@ const CAUSES = {
   collided: "changed first by", not_deleted: "not deleted, because it was changed first by", undecided: "still being tried, but changed first by",
   replaced: "replaced by", deleted: "deleted by", late: "written too late to count", over_quota: "over the quota",
 };
-const CRASH = /counts? as succeeded, but/;
 const COMMAND = /(hostctl volume conflicts [\w./@-]*[\w-](?: --get DIR)?)/;
 
-/** Shows what a job or a workspace has lost, and what a workspace's options lack. @param {{of: {warnings?: string[], notices?: string[]}}} props */
+/** The heading and the short mark of a warning, by its code. */
+const WARNINGS = {
+  crash: ["The program may have crashed", "may have crashed"],
+  gang: ["Its ranks may not have worked together", "check its ranks"],
+  conflicts: ["Some of its changes conflict with those of others", "has conflicts"],
+  unsaved: ["Some files are not saved", "has unsaved files"],
+  options: ["Not all of its options are in effect", "lacks options"],
+};
+
+/** Return a few words on the first warning, for a list. @param {api.JobInfo} job */
+export const markOf = ({ warning_codes: [code] = [] }) => code && WARNINGS[code][1];
+
+/** @param {{of: api.JobInfo | api.WorkspaceInfo}} props */
 export function Warnings({ of }) {
-  const isNotice = (/** @type {string} */ text) => of.notices?.includes(text);
-  const title = (/** @type {string} */ text) => (CRASH.test(text) ? "The program may have crashed" : "Some changes were not saved");
-  return (of.warnings ?? []).map((text) => html`<div class=${isNotice(text) ? "explain" : "explain failed"} role="note">
-    <strong>${isNotice(text) ? "Not all of its options are in effect" : title(text)}</strong>
-    <p class="whole">${`${text[0].toUpperCase()}${text.slice(1)}.`.split(COMMAND).map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</p></div>`);
+  return (of.warning_codes ?? []).map((code, order) => {
+    const parts = sentence(of.warnings[order]).split(COMMAND);
+    return html`<div class=${code === "options" ? "explain" : "explain failed"} role="note">
+      <strong>${WARNINGS[code][0]}</strong>
+      <p class="whole">${parts.map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</p>
+    </div>`;
+  });
 }
 
 /** @param {any} who */

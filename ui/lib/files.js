@@ -19,6 +19,15 @@ const PICTURES = /** @type {Record<string, string>} */ ({ png: "image/png", jpg:
 /** @param {string} name */
 const ending = (name) => name.toLowerCase().split(".").at(-1) ?? "";
 
+/**
+ * Return what changes with a listed file's content.
+ * @param {{path: string, tag?: string, size_bytes: number, mtime_ns?: number, modified_at_us?: number}[] | undefined} files @param {string} path
+ */
+export function revisionOf(files, path) {
+  const file = files?.find((each) => each.path === path);
+  return file && [file.tag, file.size_bytes, file.mtime_ns, file.modified_at_us].join();
+}
+
 /** Folders as links to each other. @param {{path: string, root: string, go: (path: string) => void, children?: any}} props */
 export function Folders({ path, root, go, children }) {
   const parts = path.split("/").filter(Boolean);
@@ -35,7 +44,10 @@ export function Folders({ path, root, go, children }) {
 export function Files({ base }) {
   const path = query("path", "/");
   const file = query("file");
-  const shown = useResource(`${base}/directory?path=${encodeURIComponent(path)}`);
+  // While a file is open, the listing is kept fresh, since it tells when that has changed.
+  const listing = `${base}/directory?path=${encodeURIComponent(path)}`;
+  const shown = useResource(listing);
+  const watched = useResource(file ? `${listing}#watched` : null, "metrics").data;
   const address = (/** @type {string} */ of) => `${base}/file?path=${encodeURIComponent(of)}`;
   const columns = [
     { name: "Name", grow: true, by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.kind === "dir" ? html`<button class="link-like" onClick=${() => setQuery({ path: each.path, file: null })}>${each.name}/</button>`
@@ -44,22 +56,22 @@ export function Files({ base }) {
     { name: "Changed", right: true, by: (/** @type {any} */ each) => each.modified_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.modified_at_us} />` },
   ];
   return html`<${Folders} path=${path} root="/" go=${(/** @type {string} */ to) => setQuery({ path: to, file: null })} />
-    ${file ? html`<${Preview} name=${file} path=${address(file)} close=${() => setQuery({ file: null })} />` : null}
+    ${file ? html`<${Preview} name=${file} revision=${revisionOf((watched ?? shown.data)?.items, file)} path=${address(file)} close=${() => setQuery({ file: null })} />` : null}
     <${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="files" id=${(/** @type {any} */ each) => each.path} />`}<//>`;
 }
 
 /**
  * The beginning of a file: text, a table, a picture, or bytes.
- * @param {{name: string, path: string, close: () => void}} props path: what gives its content, below /api/v1
+ * @param {{name: string, path: string, revision?: string, close: () => void}} props path: what gives its content, below /api/v1; revision: the file is read again when this changes
  */
-export function Preview({ name, path, close }) {
+export function Preview({ name, path, revision, close }) {
   const [found, setFound] = useState(/** @type {any} */ (null));
   useEffect(() => {
     const stop = new AbortController();
     setFound(null);
     look(name, path, stop.signal).then(setFound, (error) => stop.signal.aborted || setFound({ problem: error.message }));
     return () => stop.abort();
-  }, [path]);
+  }, [path, revision]);
   return html`<section class="preview panel" aria-label=${`Preview of ${name}`}>
     <header><strong>${name.split("/").at(-1)}</strong> ${found?.note ? html`<span class="muted">${found.note}</span>` : null}
       <a class="button" href=${`/api/v1${path}`} download=${name.split("/").at(-1)}>Download</a><button class="quiet" onClick=${close}>Close</button></header>

@@ -85,6 +85,12 @@ export function startOf(start) {
   return `within ${span(last || 60)}`;
 }
 
+/** Say what will stop a running job, and when. @param {api.JobInfo} job */
+export function endOf({ left_s: leftS, drain_left_s: drainLeftS }) {
+  if (drainLeftS != null) return `a drain stops it in ${span(drainLeftS)}`;
+  return leftS == null ? "" : `limit in ${span(leftS)}`;
+}
+
 /** Return "2 running, 98 queued" for an array. @param {api.JobInfo} job */
 export const tasksOf = (job) =>
   Object.entries(job.tasks)

@@ -72,7 +72,11 @@ export function Ago({ at }) {
 }
 
 /** A time to come. @param {{at: number | null | undefined}} props microseconds since the epoch */
-export const Until = ({ at }) => (at ? html`<time title=${moment(at)}>${at / 1e3 > Date.now() ? `in ${duration(Math.ceil(at / 1e6 - Date.now() / 1e3) * 1e6)}` : "now"}</time>` : "–");
+export function Until({ at }) {
+  const left = (/** @type {number} */ us) => (us / 1e3 > Date.now() ? `in ${duration(Math.ceil(us / 1e6 - Date.now() / 1e3) * 1e6)}` : "now");
+  const text = useMemo(() => computed(() => (clock.value, left(at ?? 0))), [at]);
+  return at ? html`<time title=${moment(at)}>${text}</time>` : "–";
+}
 
 /** How much of something is used, as a bar. @param {{share: number, calm?: boolean}} props share: 0 to 1; calm: much is no danger */
 export const Meter = ({ share, calm }) => html`<span class="meter" aria-hidden="true"><span style=${{ width: `${Math.min(100, share * 100)}%`, background: share > 0.9 && !calm ? "var(--bad)" : null }}></span></span>`;

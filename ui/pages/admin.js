@@ -63,6 +63,7 @@ function userActions(user) {
       done=${(/** @type {Form} */ { values }) => `${name} is ${values.role}`}><${RoleField} /><//>
     ${access}
     <${Action} text="Remove" danger ...${change} method="DELETE" what=${`Remove ${name}?`}
+      effects=${`/users/${user.id}/removal-effects`}
       typed=${name} done=${`${name} is removed`} command=${`hostctl user delete ${name}`}
       consequence=${"Their tokens are gone for good. What they made stays, and so do the people" +
       " whom they have invited."} />`;

@@ -31,7 +31,7 @@ export default function Function({ id, name }) {
   const isIts = (/** @type {any} */ call) => call.function.split(".")[0] === name;
   return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${fullName(app)}.${name}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : sharing.access === "none" ? `hostctl app show ${id}` : `hostctl function show ${exact}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} exact=${exact} sharing=${sharing} />`}>
     <${Problems} app=${app?.id} name=${ref} />
-    ${sharing.access === "none" ? html`<${Private} of=${sharing} what="function" />` : app && (app.state !== "running" || !known) ? html`<p class="muted">Its app has stopped.</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
+    ${sharing.access === "none" ? html`<${Private} of=${sharing} what="function" />` : app && (app.state !== "running" || !known) ? html`<p class="muted">${known ? "Its app has stopped." : `The app ${app.name} has no function ${name}.`}</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
     <${Strip} calls=${(calls.data?.items ?? []).filter(isIts)} />
     <${Tabs} tabs=${[["calls", "Latest calls"], ["errors", "Errors"], ...(canTry ? [["try", "Try it"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
     ${tab === "try" && canTry ? html`<${TryIt} app=${app} of=${shown.data} />` : html`<${Loaded} of=${calls}>${(/** @type {any} */ data) => {

@@ -1,11 +1,12 @@
 // One host, as it describes itself: what it has, what it lacks, what runs there, what lies in its store.
 import { html, useState } from "../vendor/preact.js";
-import { Action } from "../lib/action.js";
+import { Action, Effects } from "../lib/action.js";
 import { driverOf } from "../lib/drivers.js";
-import { bytes, count, digits } from "../lib/fmt.js";
+import { bytes, count, digits, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Facts, Loaded, Meter, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
+import { refusal } from "../lib/session.js";
 import { Table } from "../lib/table.js";
 import { toast } from "../lib/toast.js";
 import { Actions, stateOf } from "./hosts.js";
@@ -21,6 +22,8 @@ export default function Host({ id }) {
   return html`<${Page} title=${host?.name ?? id} badge=${host && html`<${State} state=${stateOf(host)} />`} crumbs=${[["Hosts", "/hosts"]]} actions=${host && html`<${Actions} host=${host} />`} command=${commands[tab] ?? `hostctl host status ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       ${host.reason ? html`<p class="banner">${host.reason}</p>` : null}
+      ${host.drain_until_us > 0 && html`<section class="explain" aria-label="Drain"><strong>The deadline of its drain is ${moment(host.drain_until_us).slice(0, 16)}</strong>
+        ${!refusal("operator") && html`<${Effects} path=${`/hosts/${host.id}/drain-effects`} />`}</section>`}
       ${(host.conditions ?? []).map((/** @type {api.ConditionInfo} */ each) => html`<p class="banner warn">On this host, ${each.text}. hostd uses it again when it has recovered.</p>`)}
       ${host.usage ? html`<${Use} use=${host.usage} />` : null}
       <${Tabs} tabs=${TABS} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />

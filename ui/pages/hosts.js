@@ -4,7 +4,7 @@ import { driverInWords } from "../lib/drivers.js";
 import { bytes } from "../lib/fmt.js";
 import { Field } from "../lib/form.js";
 import { useResource } from "../lib/live.js";
-import { Empty, Meter, Page, reveal, State } from "../lib/page.js";
+import { Empty, Meter, Page, reveal, State, Until } from "../lib/page.js";
 import { List } from "../lib/table.js";
 
 /** @param {any} host */
@@ -22,8 +22,7 @@ function gpusOf(host) {
 export function Actions({ host, inList }) {
   const change = { method: "PATCH", path: `/hosts/${host.id}`, needs: "operator", seen: host.state };
   return html`${host.state === "active"
-    ? html`<${Action} text="Drain" ...${change} body=${() => ({ state: "draining" })} what=${`Drain ${host.name}?`} done=${`${host.name} takes no new work`} command=${`hostctl host drain ${host.name}`}
-        consequence="It gets no new work; what runs there has an hour to finish." />`
+    ? html`<${Drain} host=${host} />`
     : html`<${Action} text="Take back" ...${change} body=${() => ({ state: "active" })} done=${`${host.name} takes work again`} command=${`hostctl host uncordon ${host.name}`} />`}
     ${inList || host.state !== "active" ? null : html`<${Action} text="Cordon" ...${change} body=${() => ({ state: "cordoned" })} what=${`Cordon ${host.name}?`} done=${`Nothing new starts on ${host.name}`} command=${`hostctl host cordon ${host.name}`}
       consequence="No new container starts there; those that run stay." />`}
@@ -31,6 +30,18 @@ export function Actions({ host, inList }) {
       consequence="Its jobs and calls start again elsewhere at once, and its sandboxes end. If the machine still runs them, they run twice until it is back." />`}
     ${inList ? null : html`<${Label} host=${host} /><${Action} text="Remove" danger ...${change} needs="admin" method="DELETE" what=${`Remove ${host.name}?`} typed=${host.name} done=${`${host.name} is removed`} command=${`hostctl host remove ${host.name}`}
       consequence="It leaves the cluster for good. To come back it has to join again." />`}`;
+}
+
+/** @param {{host: api.HostInfo}} props */
+function Drain({ host }) {
+  /** @param {import("../lib/form.js").Form} form */
+  const body = ({ values }) => ({ state: "draining", drain_deadline_s: Number(values.minutes) * 60 });
+  /** @param {import("../lib/form.js").Form} form */
+  const command = ({ values }) => `hostctl host drain ${host.name} --deadline ${values.minutes}m`;
+  return html`<${Action} text="Drain" what=${`Drain ${host.name}?`} needs="operator" method="PATCH" path=${`/hosts/${host.id}`} fields=${{ minutes: "60" }} body=${body}
+    effects=${`/hosts/${host.id}/drain-effects`} done=${`${host.name} takes no new work`} command=${command} consequence="It gets no new work, and what runs there may finish until the deadline.">
+    <${Field} name="minutes" label="Minutes until the deadline" api="drain_deadline_s" type="number" min="1" required />
+  <//>`;
 }
 
 /** @param {{host: api.HostInfo}} props */
@@ -54,7 +65,7 @@ const labelsOf = (host) => Object.entries(host.labels).map(([name, value]) => `$
 
 const COLUMNS = [
   { name: "Host", by: (/** @type {any} */ host) => host.name, of: nameOf },
-  { name: "State", by: stateOf, of: (/** @type {any} */ host) => html`<${State} state=${stateOf(host)} />` },
+  { name: "State", by: stateOf, of: (/** @type {api.HostInfo} */ host) => html`<div class="two"><${State} state=${stateOf(host)} />${host.drain_until_us > 0 && html`<small>deadline <${Until} at=${host.drain_until_us} /></small>`}</div>` },
   { name: "CPU", right: true, by: (/** @type {any} */ host) => host.usage?.cpu_used ?? 0, of: (/** @type {any} */ host) => host.usage ? html`<div class="two"><div>${host.usage.cpu_used.toFixed(1)} of ${host.usage.cpu_count}</div><${Meter} share=${host.usage.cpu_used / host.usage.cpu_count} calm /></div>` : "–" },
   { name: "RAM free", wide: true, right: true, by: (/** @type {any} */ host) => host.usage?.memory_free_bytes ?? 0, of: (/** @type {any} */ host) => bytes(host.usage?.memory_free_bytes) },
   { name: "GPUs", below: true, by: (/** @type {any} */ host) => host.usage?.gpus.length ?? 0, of: (/** @type {any} */ host) => gpusOf(host) && html`<div class="two"><div>${gpusOf(host)}</div><small>${driverInWords(host.usage.gpus)}</small></div>` },

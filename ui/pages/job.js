@@ -3,10 +3,10 @@ import { html, useRef } from "../vendor/preact.js";
 import { allows, lacks, notOpen, Private, useAccess } from "../lib/access.js";
 import { Warnings } from "../lib/conflicts.js";
 import { Diagnosis } from "../lib/diagnosis.js";
-import { Preview } from "../lib/files.js";
+import { Preview, revisionOf } from "../lib/files.js";
 import { bytes, commandLine, count, digits, moment } from "../lib/fmt.js";
 import { ChangeJob, PurgeFiles } from "../lib/job_change.js";
-import { coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
+import { coresOf, endOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
@@ -45,7 +45,7 @@ export default function Job({ id }) {
       <${Facts} rows=${[
         ["Owner", job.owner || "everybody"], ["Shared with", sharedWith(sharing)], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],
         ["Starts", [startOf(job.start), job.start?.cause].filter(Boolean).join(", ")], ["Runs on", job.hosts.join(", ")], ["Tasks", isArray ? tasksOf(job) : ""],
-        ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, limit in ${span(job.left_s)}`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
+        ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : [span(job.run_s), endOf(job)].filter(Boolean).join(", ")], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
         ["Expires", expiryOf(record)], ["Values", Object.entries(job.values).map((pair) => pair.join("=")).join(", ")],
       ]} />
       ${!job.is_withheld && html`<${Progress} of=${job.progress} />
@@ -136,7 +136,7 @@ function Files({ job }) {
   ];
   const [open, data] = [query("file"), shown.data];
   const empty = data?.purged ? html`<${Empty} title="No files are left" />` : html`<${Empty} title=${job.ended_at_us ? "It has left no files" : "No files are saved yet"}>What a job writes to its working directory, its home and <code>$HOSTD_OUTPUT</code> is kept, now and then while it runs, and when it ends.<//>`;
-  return html`${refused ? html`<p class="muted">Reading files: ${refused}.</p>` : open ? html`<${Preview} name=${open} path=${content(open)} close=${() => setQuery({ file: null })} />` : null}
+  return html`${refused ? html`<p class="muted">Reading files: ${refused}.</p>` : open ? html`<${Preview} name=${open} revision=${revisionOf(data?.items, open)} path=${content(open)} close=${() => setQuery({ file: null })} />` : null}
     ${data?.total > data?.items.length ? html`<p class="muted">The first ${digits(data.items.length)} of ${digits(data.total)} are listed; the command below brings all.</p>` : null}
     ${job.ended_at_us && data?.total ? html`<${PurgeFiles} job=${job} />` : null}
     ${data?.purged ? html`<p class="muted whole">Note: ${data.purged}.</p>` : null}

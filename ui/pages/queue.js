@@ -1,8 +1,9 @@
 // The lab's queue: jobs that run, jobs that wait in their order, and the other work that waits.
 import { html } from "../vendor/preact.js";
 import { PRIVATE } from "../lib/access.js";
+import { markOf } from "../lib/conflicts.js";
 import { commandLine, count, digits } from "../lib/fmt.js";
-import { coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
+import { coresOf, endOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { NewJob } from "../lib/new_job.js";
 import { isMine, Mine, ofOwner } from "../lib/owners.js";
@@ -32,7 +33,7 @@ function why(job) {
 /** @param {any} job */
 function time(job) {
   if (job.ended_at_us) return lines(job.run_s == null ? "–" : span(job.run_s), html`<${Ago} at=${job.ended_at_us} />`);
-  if (job.run_s != null) return lines(span(job.run_s), job.left_s != null && `limit in ${span(job.left_s)}`);
+  if (job.run_s != null) return lines(span(job.run_s), endOf(job));
   return lines("–", `at most ${span(job.time_s)}`);
 }
 
@@ -40,7 +41,7 @@ function time(job) {
 export const JOBS = [
   { name: "Job", by: (/** @type {any} */ job) => job.name, of: (/** @type {any} */ job) => lines(html`<a href=${`/jobs/${job.id}`}>${job.name}</a>`, job.is_withheld ? PRIVATE : html`<code>${commandLine(job.command).slice(0, 200)}</code>`, `${job.name}\n${commandLine(job.command).slice(0, 1_000)}`) },
   { ...OWNER, wide: false },
-  { name: "State", by: stateOfJob, of: (/** @type {any} */ job) => lines(html`<${State} state=${stateOfJob(job)} />`, job.place ? `place ${digits(job.place)}` : job.warnings?.[0] && "has conflicts") },
+  { name: "State", by: stateOfJob, of: (/** @type {any} */ job) => lines(html`<${State} state=${stateOfJob(job)} />`, job.place ? `place ${digits(job.place)}` : markOf(job)) },
   { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), `${gpusOf(job)}; ${coresOf(job)}`) : coresOf(job)) },
   { name: "Why", below: true, grow: true, of: why },
   { name: "Time", wide: true, right: true, by: (/** @type {any} */ job) => job.run_s ?? 0, of: time },

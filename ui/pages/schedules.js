@@ -10,6 +10,13 @@ import { List, OWNER } from "../lib/table.js";
 const DAYS = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 const NUMBER = /^\d+$/;
 
+/** Cron begins its count anew with each hour. @param {number} step minutes */
+function stepsInWords(step) {
+  if (60 % step === 0) return `every ${step} minutes`;
+  const minutes = Array.from({ length: Math.ceil(60 / step) }, (_, at) => `:${String(at * step).padStart(2, "0")}`);
+  return `every hour at ${minutes.join(", ")}`;
+}
+
 /** The usual cron expressions in words; others as they are. @param {string} cron */
 export function words(cron) {
   const [minute, hour, day, month, weekday] = cron.trim().split(/\s+/);
@@ -17,7 +24,7 @@ export function words(cron) {
   if (month !== "*" || (day !== "*" && weekday !== "*")) return cron;
   const days = weekday === "*" ? (NUMBER.test(day) ? `on day ${day} of each month` : day === "*" ? "every day" : "") : weekday.split(",").map((part) => part.split("-").map((each) => DAYS[Number(each)]).join(" to ")).join(", ");
   if (!days || days.includes("undefined")) return cron;
-  if (hour === "*" && days === "every day") return minute === "*" ? "every minute" : every ? `every ${every[1]} minutes` : NUMBER.test(minute) ? `every hour at :${minute.padStart(2, "0")}` : cron;
+  if (hour === "*" && days === "every day") return minute === "*" ? "every minute" : every ? stepsInWords(Number(every[1])) : NUMBER.test(minute) ? `every hour at :${minute.padStart(2, "0")}` : cron;
   return NUMBER.test(minute) && NUMBER.test(hour) ? `${days} at ${hour.padStart(2, "0")}:${minute.padStart(2, "0")}` : cron;
 }
 

@@ -4,7 +4,7 @@ import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
 import { APIError, problemOf, request } from "../lib/api.js";
 import { Conflicts } from "../lib/conflicts.js";
-import { Folders, Preview } from "../lib/files.js";
+import { Folders, Preview, revisionOf } from "../lib/files.js";
 import { bytes, digits } from "../lib/fmt.js";
 import { changed, useResource } from "../lib/live.js";
 import { typedName, whose } from "../lib/owners.js";
@@ -76,7 +76,7 @@ function Files({ volume, thing }) {
   return html`<${Folders} path=${path} root=${volume.name || id} go=${(/** @type {string} */ to) => setQuery({ path: to.slice(1), file: null })}>
       <label class="button" title=${refused}><input class="unseen" type="file" multiple disabled=${!!refused || !!busy} onChange=${(/** @type {any} */ e) => upload(e.target.files)} />${busy ? `Uploading ${busy}` : "Upload files"}</label>
     <//>
-    ${open ? html`<${Preview} name=${open} path=${`/volumes/${id}/content?path=${encodeURIComponent(open)}`} close=${() => setQuery({ file: null })} />` : null}
+    ${open ? html`<${Preview} name=${open} revision=${revisionOf(shown.data?.items, open)} path=${`/volumes/${id}/content?path=${encodeURIComponent(open)}`} close=${() => setQuery({ file: null })} />` : null}
     <div onDragOver=${(/** @type {DragEvent} */ event) => event.preventDefault()} onDrop=${drop}>
       <${Loaded} of=${shown}>${(/** @type {any} */ data) => data.items.length ? html`<${Table} rows=${data.items} columns=${columns} name="files" id=${(/** @type {any} */ file) => file.path} />`
         : refused ? html`<${Empty} title="Nothing in here" />` : html`<${Empty} title="Nothing in here" command=${`hostctl volume put ${typedName(volume)} LOCAL-FILE`}>Drop files here, or upload them from a command line.<//>`}<//>

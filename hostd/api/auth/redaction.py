@@ -32,7 +32,15 @@ def job_for[J: JobInfo](request: web.Request, job: J) -> J:
         return job if job.access == access else replace(job, access=access)
     if access != "none":
         return replace(job, command=[hide_passwords(each) for each in job.command], access=access)
-    shown = replace(job, command=[], progress=None, warnings=[], is_withheld=True, access=access)
+    shown = replace(
+        job,
+        command=[],
+        progress=None,
+        warnings=[],
+        warning_codes=[],
+        is_withheld=True,
+        access=access,
+    )
     if job.state == "running":
         where = f" on {', '.join(job.hosts)}" if job.hosts else ""
         shown = replace(shown, reason=f"it runs{where}", remark="")

@@ -32,6 +32,7 @@ from hostd.model import (
     JoinTokenRequest,
 )
 from hostd.model.hosts import ReconnectOrder, ReconnectOutcome
+from hostd.model.work import Effects
 from hostd.peer import Cluster
 from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.scheduler.monitor import HostMonitor
@@ -86,6 +87,12 @@ async def show_host(store: Store, hosts: Hosts, ref: str) -> HostInfo:
     The path has its id, a unique prefix of that, or its name.
     """
     return hosts.info_of(await store.hosts.find(ref))
+
+
+@route("GET /hosts/{id}/drain-effects", public=False, role="operator")
+async def show_drain_effects(store: Store, hosts: Hosts, ref: str) -> Effects:
+    """Say what a drain would do to the work on a host."""
+    return Effects(notes=await hosts.guards.drain_notes((await store.hosts.find(ref)).id))
 
 
 @route("PATCH /hosts/{id}", public=False, role="operator", event="changed host {}")

@@ -13,6 +13,7 @@ from hostd.control.access.review import Review
 from hostd.control.access.users import Users, token_info
 from hostd.model import TokenInfo, TokenRequest, UserChange, UserInfo, UserRequest
 from hostd.model.users import RenewalRequest
+from hostd.model.work import Effects
 from hostd.shared.units import spell_moment
 from hostd.store import Store
 
@@ -47,6 +48,12 @@ async def change_user(users: Users, request: web.Request, ref: str, wanted: User
     if wanted.is_disabled or (old.role == "admin" and new.role != "admin"):
         return replace(new, notes=[*new.notes, *await _review_notes(request, review, new.name)])
     return new
+
+
+@route("GET /users/{id}/removal-effects", public=False, role="admin")
+async def show_removal_effects(users: Users, ref: str) -> Effects:
+    """Say what would become of a user's work if the user were removed."""
+    return Effects(notes=await users.guards.departure_notes((await users.find(ref)).name))
 
 
 @route("DELETE /users/{id}", public=False, role="admin", event="removed user {}")

@@ -21,7 +21,7 @@ from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.saves import unsaved_text
 from hostd.fs.volumes import files_at
 from hostd.model import Done, VolumeFile
-from hostd.model.conflicts import VolumeConflict, conflicts_text
+from hostd.model.conflicts import VolumeConflict, WarningCode, conflicts_text
 from hostd.model.jobs import JobInfo
 from hostd.store import ObjectRow, Store
 
@@ -94,23 +94,28 @@ async def with_conflicts[J: JobInfo](
     store: Store, request: web.Request, jobs: Sequence[J]
 ) -> list[J]:
     """Return jobs with a warning for conflicts, unsaved files, and a hidden crash."""
-    warnings: dict[str, list[str]] = {job.id.partition("_")[0]: [] for job in jobs}
-    for work_id, latest, files in await store.conflicts.of_work(warnings):
+    conflicts: dict[str, list[str]] = {job.id.partition("_")[0]: [] for job in jobs}
+    for work_id, latest, files in await store.conflicts.of_work(conflicts):
         volume = await store.objects.find(latest[0].volume_id)
         names_files = volume is not None and may_use(request, volume)
-        warnings[work_id].append(conflicts_text(latest, files, names_files=names_files))
-    unsaved = await store.saves.all()
-    for job_id in warnings.keys() & {each.job_id for each in unsaved}:
-        warnings[job_id].append(unsaved_text([each for each in unsaved if each.job_id == job_id]))
+        conflicts[work_id].append(conflicts_text(latest, files, names_files=names_files))
+    saves = await store.saves.all()
+    unsaved = {
+        job_id: unsaved_text([each for each in saves if each.job_id == job_id])
+        for job_id in conflicts.keys() & {each.job_id for each in saves}
+    }
     crashes = await crash_warnings(store, jobs)
     of_gangs = await gang_warnings(store, jobs)
     shown = []
     for job in jobs:
-        texts = (
-            crashes.get(job.id),
-            *of_gangs.get(job.id, ()),
-            *job.warnings,
-            *warnings[job.id.partition("_")[0]],
-        )
-        shown.append(replace(job, warnings=list(filter(None, texts))))
+        whole_id = job.id.partition("_")[0]
+        found: dict[WarningCode, list[str]] = {
+            "crash": [crashes.get(job.id, "")],
+            "gang": of_gangs.get(job.id, []),
+            "conflicts": conflicts[whole_id],
+            "unsaved": [unsaved.get(whole_id, "")],
+        }
+        pairs = [(code, text) for code, texts in found.items() for text in texts if text]
+        codes, texts = [code for code, _ in pairs], [text for _, text in pairs]
+        shown.append(replace(job, warnings=texts, warning_codes=codes))
     return shown

@@ -23,7 +23,7 @@ from hostd.cli.units import plain
 from hostd.errors import NotFoundError
 from hostd.sdk.api import routes
 from hostd.sdk.api.replies import ComparedRun, MetricInfo, RunComparison, RunGroup
-from hostd.shared.units import spell_duration
+from hostd.shared.units import spell_duration, spell_metric
 
 METRICS_SHOWN = 3
 CURVES_MAX = 200
@@ -168,7 +168,8 @@ def _print(settings: Settings, table: RunComparison, metrics: Sequence[MetricInf
     if any(run["dollars"] for run in runs):
         columns.append((">CLOUD", lambda run: f"${run['dollars'] or 0:.2f}"))
     if ranking := table["ranking"]:
-        columns.append((f">SCORE ({plain(ranking['metric'])})", _score))
+        scores = [run["score"]["value"] for run in runs if run["score"]]
+        columns.append((f">SCORE ({plain(ranking['metric'])})", partial(_score, scores)))
     print_table(columns, runs)
     _print_warnings(runs)
     print_notes(settings, _notes(table, len(metrics)))
@@ -194,8 +195,8 @@ def _state(run: ComparedRun) -> str:
     return f"{text} (reading)" if run["is_being_read"] else text
 
 
-def _score(run: ComparedRun) -> str:
-    return _figure(run["score"]["value"] if run["score"] else None)
+def _score(scores: Sequence[float], run: ComparedRun) -> str:
+    return spell_metric(run["score"]["value"], scores) if run["score"] else "-"
 
 
 def _argument(name: str, run: ComparedRun | RunGroup) -> str:

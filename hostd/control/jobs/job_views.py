@@ -247,6 +247,11 @@ class _Present:
             remarks.append(f"{waiting:,} more tasks wait: {reason}")
         oldest = min(running, key=lambda each: each.row.started_at_us, default=None)
         left_s = max(job.terms.of_task(oldest.row.position if oldest else None).time_s - run_s, 0)
+        drains_us = (self._job_controller.host(e.row.host_id).drain_until_us for e in running)
+        drain_us = min(filter(None, drains_us), default=0)
+        if drain_us and (drain_left_s := max(drain_us - self.now_us, 0) / 1e6) < left_s:
+            remarks.append(f"its host is being drained until {spell_moment(drain_us / 1e6)}")
+            info = replace(info, drain_left_s=drain_left_s)
         where = [] if trouble else [f"it runs on {_some(hosts)}" if hosts else "it runs"]
         text, remark = "; ".join([*where, *remarks]), "; ".join(remarks)
         info = replace(info, reason=text, remark=remark, stalled_s=stalled_s, progress=progress)
@@ -464,7 +469,8 @@ class JobViews:
             first, last = attempts[0], attempts[-1]
             info = replace(info, started_at_us=first.started_at_us)
             if info.state in ENDED:
-                run_s = (last.ended_at_us - first.started_at_us) / 1e6
+                ranks = (each for each in attempts if not each.rank and each.ended_at_us)
+                run_s = sum(each.ended_at_us - each.started_at_us for each in ranks) / 1e6
                 info = replace(info, ended_at_us=last.ended_at_us, run_s=run_s)
         if forecasts:
             (info,) = await self._with_forecasts([info])

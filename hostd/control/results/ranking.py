@@ -18,6 +18,7 @@ from hostd.jobs.results import names
 from hostd.jobs.results.stored import StoredCurve
 from hostd.jobs.results.unread import UnreadLine
 from hostd.model.job_results import Ranking, RunGroup, RunScore
+from hostd.shared.units import spell_metric
 
 MARGINS: Final = {"min": 0.1, "max": 0.02}
 """Another held-out figure disagrees if a run beats the first one by this part of its value."""
@@ -154,14 +155,14 @@ def _value_at(
 
 
 def _ties(runs: Sequence[Run], scores: Scores, breaker: _Figure | None) -> Iterator[str]:
-    """Warn if several runs have the best score, in the four digits that a page shows."""
+    """Warn if several runs have the best score."""
     values = {at: score.value for at in scores.ranks() if (score := scores.of_runs[at])}
-    best = f"{next(iter(values.values()), 0):.4g}"
-    tied = [at for at, value in values.items() if f"{value:.4g}" == best]
+    best = next(iter(values.values()), 0)
+    tied = [at for at, value in values.items() if math.isclose(value, best, rel_tol=1e-12)]
     if len(tied) < 2:
         return
     first, second = tied[:2]
-    text = f"{_labels(runs, tied)} tie with a score of {best}"
+    text = f"{_labels(runs, tied)} tie with a score of {spell_metric(best)}"
     is_exact = values[first] == values[second]
     if is_exact and breaker is not None and breaker.badness(first) < breaker.badness(second):
         yield f"{text}; {_label(runs, first)} stands first for its better {breaker.name}"

@@ -32,7 +32,7 @@ from hostd.errors import (
 from hostd.ids import ImageId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.model import Identity, VolumeMount
-from hostd.model.conflicts import conflicts_text
+from hostd.model.conflicts import WarningCode, conflicts_text
 from hostd.model.workspaces import (
     UNDO_US,
     WorkspaceInfo,
@@ -117,6 +117,7 @@ class WorkspaceControl:
         _, notices = await usable(self.store, row)
         if state == "running":
             notices += await self.store.workspaces.notices(row.container_id)
+        warnings = await self._warnings(row, notices)
         return WorkspaceInfo(
             id=row.id,
             name=row.name,
@@ -131,18 +132,23 @@ class WorkspaceControl:
             saved_at_us=row.saved.as_of_us,
             created_at_us=row.created_at_us,
             deleted_at_us=row.deleted_at_us,
-            warnings=notices + await self._warnings(row),
-            notices=notices,
+            warnings=[text for _, text in warnings],
+            warning_codes=[code for code, _ in warnings],
             is_used_for_jobs=row.request.use_for_jobs is True,
             gpu_waits=self.placer.gpu_waits(row.owner, row.name, row.host_id),
         )
 
-    async def _warnings(self, row: WorkspaceRow) -> list[str]:
+    async def _warnings(
+        self, row: WorkspaceRow, notices: list[str]
+    ) -> list[tuple[WarningCode, str]]:
         alerts = await copy_alerts(self.store, row, self.clock.wall_us())
         groups = await self.store.conflicts.of_work([row.id])
-        conflicts = (conflicts_text(each.latest, each.files) for each in groups)
-        texts = (*alerts.values(), changing_warning(row.saved), *conflicts)
-        return list(filter(None, texts))
+        found: dict[WarningCode, list[str]] = {
+            "options": notices,
+            "unsaved": [*alerts.values(), changing_warning(row.saved)],
+            "conflicts": [conflicts_text(each.latest, each.files) for each in groups],
+        }
+        return [(code, text) for code, texts in found.items() for text in texts if text]
 
     async def create(self, who: Identity, wanted: WorkspaceRequest) -> WorkspaceInfo:
         """Record a new workspace, unless no host could ever run it."""

@@ -6,6 +6,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from hostd.shared.units import spell_metric
 from tests.browser import act, violations
 from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT, DaemonProcess, shared_data_dir
@@ -44,7 +45,7 @@ def test_a_sweeps_page_leads_with_curves_and_a_table_that_sorts(tab):
 
 def test_a_chart_shows_the_value_under_the_pointer_in_each_view(tab, host):
     run = host.client().request("GET", "/api/v1/jobs/rates_1/results?curves=2")["items"][0]
-    first = f"{run['metrics']['loss']['curves'][0]['values'][0]:.4g}"
+    first = spell_metric(run["metrics"]["loss"]["curves"][0]["values"][0])
     page = tab().open("/jobs/rates")
     chart = page.locator(".results figure", has_text="loss")
     page.get_by_role("button", name="Hide all curves").click()

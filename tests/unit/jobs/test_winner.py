@@ -418,3 +418,7 @@ def test_events_have_their_times_and_epochs(tmp_path):
     reading = Reading([Place(root=tmp_path, top="/", access="files", earlier=lambda path: None)])
     read(reading)
     assert axes_of(reading.results.curves)["loss"] == {"epoch": [0.25, 0.5], "seconds": [2, 4]}
+
+
+def test_scores_that_differ_in_their_sixth_digit_do_not_tie():
+    assert ranked(["epoch 1 val_loss 12345.2"], ["epoch 1 val_loss 12345.1"])[1] == ""

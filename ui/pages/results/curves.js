@@ -2,6 +2,7 @@
 import { html, useMemo } from "../../vendor/preact.js";
 import { query, setQuery } from "../../lib/router.js";
 import { MetricChart } from "./metric_chart.js";
+import { number, numbersAmong } from "./numbers.js";
 
 const COLORS = 8;
 const SOURCES_NAMED = 2;
@@ -13,14 +14,6 @@ const UNITS = [{ name: "hour", s: 3_600 }, { name: "minute", s: 60 }];
 
 /** Return the token of a run's colour. @param {number} at */
 export const colorAt = (at) => `--run-${at % COLORS}`;
-
-/** Return a metric with four significant digits. @param {number | null} value */
-export function number(value) {
-  if (value == null) return "NaN";
-  const rounded = Number(value.toPrecision(4));
-  const isPlain = !value || (Math.abs(value) >= 1e-3 && Math.abs(value) < 1e6);
-  return isPlain ? String(rounded) : rounded.toExponential();
-}
 
 /** @param {{table: api.RunComparison, hidden: Set<string>}} props hidden: ids of runs */
 export function Curves({ table, hidden }) {
@@ -78,14 +71,17 @@ function linesOf(table, name, hidden) {
         run.attempts > 1 && `attempt ${curve.attempt}`,
       ].filter(Boolean).join(", ");
       const isLast = own && curve === own.curves?.at(-1);
+      // Under the badge "score", a figure is the score, which need not be the last value.
+      const score = isLast && run.score?.metric === name ? run.score.value : null;
+      const isOther = score == null && table.ranking?.metric === name;
       return {
         curve,
         isHidden: hidden.has(run.id),
         label,
-        name: `${label || "last"}:`,
+        name: label ? `${label}:${isOther ? " last" : ""}` : `${score == null ? "last" : "score"}:`,
         color: colorAt(isOne ? (curve.rank ?? curve.attempt - 1) : at),
         isDashed: curve.attempt < lastAttempt,
-        figure: number(isLast ? own.last : (curve.values.at(-1) ?? null)),
+        value: score ?? (isLast ? own.last : (curve.values.at(-1) ?? null)),
       };
     });
   });
@@ -105,6 +101,7 @@ function chartsOf(table, { name, is_score: isScore }, hidden, chosen) {
     const own = all.filter((line) => line.curve.axis === axis);
     const { unit, lines } = axis === "seconds" ? inUnitOfTime(own) : { unit: axis, lines: own };
     const by = axis === "seconds" ? `by ${unit}s of running time` : `by ${axis}`;
+    const spell = numbersAmong(lines.map((line) => line.value));
     const lack = chosen && chosen !== axis ? `; it has no ${AXES[chosen].toLowerCase()} axis` : "";
     return {
       title: name,
@@ -112,7 +109,7 @@ function chartsOf(table, { name, is_score: isScore }, hidden, chosen) {
       steps: unit,
       note: `${by}, from ${sourcesOf(lines, table.items.length > 1)}${lack}`,
       format: number,
-      lines: lines.filter((line) => !line.isHidden),
+      lines: lines.filter((line) => !line.isHidden).map((e) => ({ ...e, figure: spell(e.value) })),
     };
   });
 }

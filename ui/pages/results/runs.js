@@ -6,7 +6,8 @@ import { useResource } from "../../lib/live.js";
 import { Facts, State } from "../../lib/page.js";
 import { query, setQuery } from "../../lib/router.js";
 import { Table } from "../../lib/table.js";
-import { colorAt, Curves, number } from "./curves.js";
+import { colorAt, Curves } from "./curves.js";
+import { isSame, number, numbersAmong } from "./numbers.js";
 
 const METRICS_IN_TABLE = 3;
 const METRICS_MAX = 12;
@@ -26,7 +27,8 @@ const METHODS = { best: "best", mean: "recent mean of", last: "last" };
 /** The best score is bold, unless runs tie. @param {api.ComparedRun[]} runs @returns {Column} */
 function scoreColumn(runs) {
   const [first, second] = [1, 2].map((rank) => runs.find((run) => run.rank === rank)?.score);
-  const isTie = first && second && number(first.value) === number(second.value);
+  const isTie = first && second && isSame(first.value, second.value);
+  const spell = numbersAmong(runs.map((run) => run.score?.value));
   return {
     name: "Score",
     right: true,
@@ -35,7 +37,7 @@ function scoreColumn(runs) {
       if (!score) return "–";
       const title = `the ${METHODS[score.method]} ${score.metric}, from ${score.source}`;
       const tag = rank === 1 && !isTie ? "strong" : "span";
-      return html`<${tag} title=${title}>${number(score.value)}<//>`;
+      return html`<${tag} title=${title}>${spell(score.value)}<//>`;
     },
   };
 }
@@ -134,12 +136,15 @@ function Choices({ table, hidden, setHidden }) {
 /** @param {{table: api.RunComparison}} props */
 function Groups({ table: { groups = [] } }) {
   /** @param {string} name @param {"mean" | "deviation" | "lowest" | "highest"} key */
-  const figure = (name, key) => ({
-    name,
-    right: true,
-    by: (/** @type {api.RunGroup} */ group) => group[key] ?? NaN,
-    of: (/** @type {api.RunGroup} */ group) => (group[key] == null ? "–" : number(group[key])),
-  });
+  function figure(name, key) {
+    const spell = numbersAmong(groups.map((group) => group[key]));
+    return {
+      name,
+      right: true,
+      by: (/** @type {api.RunGroup} */ group) => group[key] ?? NaN,
+      of: (/** @type {api.RunGroup} */ group) => (group[key] == null ? "–" : spell(group[key])),
+    };
+  }
   /** @param {api.RunGroup} group */
   const counted = ({ count, runs }) => (count < runs.length ? `${count} of ${runs.length}` : count);
   const names = new Set(groups.flatMap((group) => Object.keys(group.arguments)));
@@ -207,8 +212,8 @@ function columnsOf({ table, hidden, setHidden }) {
     ...(table.ranking ? [scoreColumn(runs)] : []),
     ...given.slice(0, ARGUMENTS_FIRST),
     ...metrics.flatMap((metric) => [
-      metricColumn(metric, "last"),
-      ...(metric.goal && metric.has_curve ? [metricColumn(metric, "best")] : []),
+      metricColumn(metric, "last", runs),
+      ...(metric.goal && metric.has_curve ? [metricColumn(metric, "best", runs)] : []),
     ]),
     ...given.slice(ARGUMENTS_FIRST),
     { name: "State", by: (run) => run.state, of: (run) => html`<${State} state=${run.state} />` },
@@ -267,16 +272,17 @@ function argumentColumn(name, runs) {
 }
 
 /**
- * @param {api.MetricInfo} metric @param {"last" | "best"} which
+ * @param {api.MetricInfo} metric @param {"last" | "best"} which @param {api.ComparedRun[]} runs
  * @returns {Column}
  */
-function metricColumn({ name }, which) {
+function metricColumn({ name }, which, runs) {
+  const spell = numbersAmong(runs.map((run) => run.metrics[name]?.[which]));
   const by = (/** @type {api.ComparedRun} */ run) => run.metrics[name]?.[which] ?? NaN;
   /** @param {api.ComparedRun} run */
   const cell = (run) => {
     if (!Object.hasOwn(run.metrics, name)) return "–";
     const own = run.metrics[name];
-    return html`<span title=${`from ${own.source}`}>${number(own[which])}</span>`;
+    return html`<span title=${`from ${own.source}`}>${spell(own[which])}</span>`;
   };
   return { name: `${which} ${name}`, right: true, by, of: cell };
 }

@@ -2,7 +2,7 @@
 import { html, useMemo, useRef } from "../../vendor/preact.js";
 import { useResource } from "../../lib/live.js";
 import { Table } from "../../lib/table.js";
-import { number } from "./curves.js";
+import { numbersAmong } from "./numbers.js";
 
 const IDS_AT_ONCE = 200;
 
@@ -31,13 +31,14 @@ export function ScoredJobs({ rows, columns, ...rest }) {
 /** @param {api.JobScore[]} scores */
 function scoreColumn(scores) {
   const byId = new Map(scores.map((score) => [score.id, score]));
+  const spell = numbersAmong(scores.map((score) => score.value));
   /** @param {api.JobInfo} job */
   const cell = (job) => {
     const score = job.ended_at_us && byId.get(job.id);
     if (!score) return null;
     const doubt = score.is_doubtful ? "; the job's page says why it may mislead" : "";
     return html`<div class="two score" title=${`${score.metric} of ${score.run}${doubt}`}>
-      <div>${number(score.value)}${score.is_doubtful ? "?" : ""}</div>
+      <div>${spell(score.value)}${score.is_doubtful ? "?" : ""}</div>
       <small>${score.metric}</small>
     </div>`;
   };
