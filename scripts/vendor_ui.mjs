@@ -1,5 +1,5 @@
 // Brings the outside libraries of the web UI into ui/vendor, one module each. Run by hand on upgrades, in an
-// empty folder:  npm install preact htm @preact/signals uplot @xterm/xterm @xterm/addon-fit esbuild
+// empty folder:  npm install preact htm @preact/signals uplot @xterm/xterm @xterm/addon-fit @noble/hashes esbuild
 //                node <project>/scripts/vendor_ui.mjs
 // The UI itself has no build step: browsers load these files as they are.
 import { createHash } from "node:crypto";
@@ -17,10 +17,11 @@ const modules = {
     export { signal, computed, effect, batch, useSignal, useComputed } from "@preact/signals";
     import { h } from "preact"; import htm from "htm";
     export const html = htm.bind(h);`,
+  "sha256.js": `export { sha256 } from "@noble/hashes/sha2.js";`,
   "uplot.js": `export { default } from "uplot";`,
   "xterm.js": `export { Terminal } from "@xterm/xterm"; export { FitAddon } from "@xterm/addon-fit";`,
 };
-const packages = ["preact", "htm", "@preact/signals", "@preact/signals-core", "uplot", "@xterm/xterm", "@xterm/addon-fit"];
+const packages = ["preact", "htm", "@preact/signals", "@preact/signals-core", "uplot", "@xterm/xterm", "@xterm/addon-fit", "@noble/hashes"];
 
 for (const [name, contents] of Object.entries(modules)) {
   await here("esbuild").build({

@@ -10,6 +10,7 @@ import { address, go, match } from "./lib/router.js";
 import { recall, signInAgainWhenNeeded, who } from "./lib/session.js";
 import { Toasts } from "./lib/toast.js";
 import { applyTheme, Top } from "./lib/top.js";
+import { UploadStatus } from "./lib/upload.js";
 
 /** @typedef {() => Promise<{default: any}>} Load */
 
@@ -96,7 +97,7 @@ document.addEventListener("keydown", (event) => {
 function App() {
   if (BEFORE_SIGN_IN.includes(address.value.pathname) || who.value === null) return html`<${CurrentPage} /><${Toasts} />`;
   return html`<a class="skip" href="#page">Skip to the page</a>
-    <${Navigation} /><${Top} /><${Notices} /><${Notes} /><${CurrentPage} />
+    <${Navigation} /><${Top} /><${Notices} /><div class="above"><${Notes} /><${UploadStatus} /></div><${CurrentPage} />
     <${Palette} places=${PLACES} /><${OpenQuestion} /><${Revealed} /><${Toasts} />`;
 }
 

@@ -37,6 +37,7 @@ VERSIONS: ColumnsOf[VolumeVersion] = (
     (">FILES", lambda item: f"{item['entries']:,}"),
     (">SIZE", lambda item: size(item["size_bytes"])),
     ("WRITER", lambda item: item["writer"] or "client"),
+    ("AUTHOR", lambda item: item["author"] or "-"),
     (">AGE", lambda item: age(item["at_us"])),
     ("READ BY", lambda item: _readers_of(item)),
 )

@@ -390,11 +390,13 @@ def with_copies(
     now_ns: int,
     entries: int = 0,
     names_max: int = VOLUME_NAMES_MAX,
+    origin: Tree | None = None,
 ) -> Node:
     """The layer with copies of these files, in the way of ``cp``: into a directory, or as a name.
 
     Args:
         entries: the number of names that the tree has.
+        origin: the tree that has the sources, if that is another one.
 
     Raises:
         NotFoundError: a source is not there, or several go to what is no directory.
@@ -406,15 +408,15 @@ def with_copies(
     is_into = target.endswith("/") or (there is not None and there.is_dir)
     if len(sources) > 1 and not is_into:
         raise NotFoundError(f"volume has no directory {target!r} to copy into", path=target)
-    added = 0
+    added, origin = 0, tree if origin is None else origin
     for source, times in Counter(sources).items():
-        added += times * sum(1 for _ in nodes_in(find(tree, source)))
+        added += times * sum(1 for _ in nodes_in(find(origin, source)))
         check_names_fit(entries, added)
     if added > names_max:
         raise LargeCopyError
     copies = []
     for source in sources:
-        node = find(tree, source)
+        node = find(origin, source)
         if node.is_dir and not recursive:
             raise InvalidError(f"{source!r} is a directory", hint="recursive=True copies it")
         name = os.path.basename(source.rstrip("/"))

@@ -317,6 +317,8 @@ class VolumeVersion(Reply, frozen=True, kw_only=True):
     size_bytes: int
     writer: str
     """The container that committed it; empty: a client; ``live``: a live volume's host."""
+    author: str = ""
+    """The user of that container or client; empty if that is not known."""
     at_us: int
     jobs: int = 0
     """How many recorded jobs have read it."""
@@ -363,6 +365,8 @@ class VolumeCopy(Record, frozen=True, kw_only=True):
     sources: Annotated[list[VolumePath], Meta(min_length=1, max_length=1_000)]
     target: VolumePath
     recursive: bool = False
+    version: Annotated[int, Meta(ge=1)] | None = None
+    """The sources are those of this version. This brings single files back."""
 
 
 class VolumeRestore(Record, frozen=True, kw_only=True):

@@ -52,6 +52,7 @@ CREATE TABLE volume_versions (
     is_draft    INTEGER NOT NULL,      -- 1: dropped when its writer commits again
     at_us       INTEGER NOT NULL,
     follows_gap INTEGER NOT NULL DEFAULT 0,  -- 1: the version that its writer changed is retired
+    author      TEXT NOT NULL DEFAULT '',    -- the user of the client or container; '': not known
     PRIMARY KEY (volume_id, version)
 ) STRICT;
 CREATE TABLE quotas (
@@ -220,8 +221,8 @@ def append_version(db: sqlite3.Connection, command: CommitVolume) -> int:
     last = _newest(db, command.volume_id)
     db.execute(
         "INSERT INTO volume_versions"
-        " (volume_id, version, image_id, entries, size_bytes, writer, is_draft, at_us)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+        " (volume_id, version, image_id, entries, size_bytes, writer, is_draft, at_us, author)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
         (
             command.volume_id,
             command.version,
@@ -231,6 +232,7 @@ def append_version(db: sqlite3.Connection, command: CommitVolume) -> int:
             command.writer,
             command.is_draft,
             command.at_us,
+            "" if command.record is UNSET else command.record.author.owner,
         ),
     )
     if last[3] and last[2] == command.writer:
@@ -307,10 +309,11 @@ class VersionRow:
     writer: str
     is_draft: bool
     at_us: int
+    author: str
 
 
 _SELECT = """
-SELECT version, image_id, entries, size_bytes, writer, is_draft, at_us
+SELECT version, image_id, entries, size_bytes, writer, is_draft, at_us, author
 FROM volume_versions WHERE volume_id = ?
 """
 _SELECT_RETAINED = _SELECT.replace("volume_versions", RETAINED)

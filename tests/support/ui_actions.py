@@ -283,7 +283,17 @@ def _delete_volume(lab: Things) -> Place:
     return Place(f"/volumes/{volume}", elsewhere=rename)
 
 
-@action("volume", "Remove")
+@action("volume_files", "New folder")
+def _new_folder(lab: Things) -> Place:
+    return Place(f"/volumes/{lab.object('volume')}", fields={"Name": "results"})
+
+
+@action("volume_files", "Get back")
+def _get_back(lab: Things) -> Place:
+    return Place(f"{lab.volume()}?version=1")
+
+
+@action("volume_files", "Remove")
 def _remove_file(lab: Things) -> Place:
     return Place(lab.volume(), elsewhere=lambda: lab.put("third"))
 

@@ -5,7 +5,7 @@ import { tableOf } from "./csv.js";
 import { bytes } from "./fmt.js";
 import { useResource } from "./live.js";
 import { Ago, Loaded } from "./page.js";
-import { query, setQuery } from "./router.js";
+import { query, setQuery, visit } from "./router.js";
 import { Table } from "./table.js";
 
 const PREVIEW_MAX = 256 * 1024;
@@ -50,12 +50,12 @@ export function Files({ base }) {
   const watched = useResource(file ? `${listing}#watched` : null, "metrics").data;
   const address = (/** @type {string} */ of) => `${base}/file?path=${encodeURIComponent(of)}`;
   const columns = [
-    { name: "Name", grow: true, by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.kind === "dir" ? html`<button class="link-like" onClick=${() => setQuery({ path: each.path, file: null })}>${each.name}/</button>`
+    { name: "Name", grow: true, by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.kind === "dir" ? html`<button class="link-like" onClick=${() => visit({ path: each.path, file: null })}>${each.name}/</button>`
       : each.kind === "file" ? html`<button class="link-like" onClick=${() => setQuery({ file: each.path })}>${each.name}</button>` : html`<span class="muted">${each.name}</span>` },
     { name: "Size", right: true, by: (/** @type {any} */ each) => each.size_bytes, of: (/** @type {any} */ each) => (each.kind === "file" ? bytes(each.size_bytes) : "–") },
     { name: "Changed", right: true, by: (/** @type {any} */ each) => each.modified_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.modified_at_us} />` },
   ];
-  return html`<${Folders} path=${path} root="/" go=${(/** @type {string} */ to) => setQuery({ path: to, file: null })} />
+  return html`<${Folders} path=${path} root="/" go=${(/** @type {string} */ to) => visit({ path: to, file: null })} />
     ${file ? html`<${Preview} name=${file} revision=${revisionOf((watched ?? shown.data)?.items, file)} path=${address(file)} close=${() => setQuery({ file: null })} />` : null}
     <${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="files" id=${(/** @type {any} */ each) => each.path} />`}<//>`;
 }

@@ -34,11 +34,14 @@ export function pageOf(id) {
 export const query = (name, otherwise = "") => address.value.searchParams.get(name) ?? otherwise;
 
 /** @param {Record<string, string | null>} changes null or "" removes */
-export function setQuery(changes) {
+export function setQuery(changes, { replace = true } = {}) {
   const next = new URL(address.peek());
   for (const [name, value] of Object.entries(changes)) value ? next.searchParams.set(name, value) : next.searchParams.delete(name);
-  go(next.href, { replace: true });
+  go(next.href, { replace });
 }
+
+/** The same for a step that the browser's Back undoes, such as opening a folder. @param {Record<string, string | null>} changes */
+export const visit = (changes) => setQuery(changes, { replace: false });
 
 /**
  * @template T

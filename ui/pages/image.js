@@ -6,7 +6,7 @@ import { bytes, count, digits, stepText } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Meter, Page, Tabs } from "../lib/page.js";
-import { query, setQuery } from "../lib/router.js";
+import { query, setQuery, visit } from "../lib/router.js";
 import { who } from "../lib/session.js";
 import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
@@ -42,12 +42,12 @@ function Tree({ id }) {
   const items = shown.data?.items ?? [];
   const total = items.reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.size_bytes, 0) || 1;
   const columns = [
-    { name: "Name", grow: true, by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => (each.kind === "dir" ? html`<button class="link-like" onClick=${() => setQuery({ path: each.path })}>${each.name}/</button>` : html`<span title=${each.digest}>${each.name}</span>`) },
+    { name: "Name", grow: true, by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => (each.kind === "dir" ? html`<button class="link-like" onClick=${() => visit({ path: each.path })}>${each.name}/</button>` : html`<span title=${each.digest}>${each.name}</span>`) },
     { name: "Files", wide: true, right: true, by: (/** @type {any} */ each) => each.files, of: (/** @type {any} */ each) => (each.kind === "dir" ? digits(each.files) : "") },
     { name: "Size", right: true, by: (/** @type {any} */ each) => each.size_bytes, of: (/** @type {any} */ each) => (each.size_bytes ? html`<${Meter} share=${each.size_bytes / total} calm /><span class="amount">${bytes(each.size_bytes)}</span>` : "") },
     { name: "Read by functions", right: true, by: (/** @type {any} */ each) => each.bytes_read, of: (/** @type {any} */ each) => (each.files_read ? html`◆ ${each.kind === "dir" ? `${count(each.files_read, "file")}, ` : ""}${bytes(each.bytes_read)}` : html`<span class="muted">never</span>`) },
   ];
-  return html`<${Folders} path=${path} root="/" go=${(/** @type {string} */ to) => setQuery({ path: to })} />
+  return html`<${Folders} path=${path} root="/" go=${(/** @type {string} */ to) => visit({ path: to })} />
     <${Loaded} of=${shown}>${() => (items.length ? html`<${Table} rows=${items} columns=${columns} name="tree" id=${(/** @type {any} */ each) => each.path} />` : html`<${Empty} title="An empty directory" />`)}<//>`;
 }
 

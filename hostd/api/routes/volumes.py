@@ -238,7 +238,8 @@ async def remove_volume_file(
 ) -> VolumeDone:
     """Remove a file or directory of a volume."""
     add_to_event(request, f": {wanted.path}", is_private=True)
-    return VolumeDone(version=await volumes.remove(request_id, volume_id, wanted))
+    user = owner_of(request)
+    return VolumeDone(version=await volumes.remove(request_id, volume_id, wanted, user=user))
 
 
 @route(
@@ -252,6 +253,8 @@ async def remove_volume_file(
 )
 async def copy_volume_files(
     volumes: Volumes,
+    reads: VolumeReads,
+    leases: Leases,
     request: web.Request,
     request_id: RequestId,
     user: Owner,
@@ -260,7 +263,14 @@ async def copy_volume_files(
 ) -> VolumeDone:
     """Copy files inside a volume."""
     add_to_event(request, f" to {wanted.target}", is_private=True)
-    return VolumeDone(version=await volumes.copy(request_id, volume_id, wanted, user=user))
+    origin = None
+    if wanted.version is not None:
+        add_to_event(request, f" from version {wanted.version}")
+        earlier = await reads.open(volume_id, wanted.version)
+        await leases.renew(earlier.lease)  # Its content must stay until the new version names it.
+        origin = earlier.tree
+    version = await volumes.copy(request_id, volume_id, wanted, user=user, origin=origin)
+    return VolumeDone(version=version)
 
 
 @route(
@@ -289,7 +299,8 @@ async def restore_volume(
 ) -> VolumeDone:
     """Make an earlier version of a volume the newest."""
     add_to_event(request, f": version {wanted.version}")
-    return VolumeDone(version=await volumes.restore(request_id, volume_id, wanted))
+    user = owner_of(request)
+    return VolumeDone(version=await volumes.restore(request_id, volume_id, wanted, user=user))
 
 
 def _container(request: web.Request) -> ContainerId:

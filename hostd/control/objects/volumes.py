@@ -147,7 +147,9 @@ class Volumes:
         return done.version
 
     @repeatable
-    async def remove(self, request_id: str, volume_id: str, wanted: VolumeRemove) -> int:
+    async def remove(
+        self, request_id: str, volume_id: str, wanted: VolumeRemove, *, user: str
+    ) -> int:
         """Remove a file or a directory; the number of the new version."""
         live = self.volume_writer.live
         if live is not None and (row := await self.store.live_volumes.get(volume_id)):
@@ -157,12 +159,24 @@ class Volumes:
             return await live.send(row, removal)
         edit = functools.partial(without, path=wanted.path, recursive=wanted.recursive)
         await self.commit_waits.before_change(volume_id)
+        author = VolumeAuthor(title="removal", owner=user)
         with removing_files():
-            return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
+            done = await self.volume_writer.change(
+                volume_id, edit, author=author, request_id=request_id
+            )
+        return done.version
 
     @repeatable
-    async def copy(self, request_id: str, volume_id: str, wanted: VolumeCopy, *, user: str) -> int:
-        """Copy files inside a volume; the number of the new version."""
+    async def copy(
+        self,
+        request_id: str,
+        volume_id: str,
+        wanted: VolumeCopy,
+        *,
+        user: str,
+        origin: Tree | None = None,
+    ) -> int:
+        """Copy files inside a volume, or from its earlier tree ``origin``; the new version."""
         latest = await self.store.volumes.latest(volume_id)
         edit = functools.partial(
             with_copies,
@@ -170,6 +184,7 @@ class Volumes:
             sources=wanted.sources,
             target=wanted.target,
             recursive=wanted.recursive,
+            origin=origin,
             now_ns=self.clock.wall_us() * 1000,
         )
         author = VolumeAuthor(title="copy", owner=user)
@@ -179,6 +194,11 @@ class Volumes:
         )
         with contextlib.suppress(LargeCopyError):
             return (await change(functools.partial(edit, names_max=COPIED_NAMES_MAX))).version
+        if origin is not None:
+            raise ResourceExhaustedError(
+                f"at most {COPIED_NAMES_MAX:,} files at once can be copied from an earlier version",
+                hint="copy its subdirectories one by one, or restore the whole version",
+            )
         done = await change(edit, in_pool=True)
         return done.version
 
@@ -187,12 +207,18 @@ class Volumes:
         await self.store.propose(DropConflicts(at_us=self.clock.wall_us(), ids=(conflict_id,)))
 
     @repeatable
-    async def restore(self, request_id: str, volume_id: str, wanted: VolumeRestore) -> int:
+    async def restore(
+        self, request_id: str, volume_id: str, wanted: VolumeRestore, *, user: str
+    ) -> int:
         """Make an earlier version the newest; the number of the new version."""
         row = await required(self.store, volume_id, "volume")
         version = await self.version_of(row, wanted.version)
         await self.commit_waits.before_change(row.id)
-        return (await self.volume_writer.restore(row.id, version, request_id=request_id)).version
+        author = VolumeAuthor(title="restore", owner=user)
+        done = await self.volume_writer.restore(
+            row.id, version, author=author, request_id=request_id
+        )
+        return done.version
 
     async def version_of(self, volume: ObjectRow, number: int) -> VersionRow:
         """A version of a volume; NotFoundError."""
@@ -221,6 +247,7 @@ class Volumes:
                 entries=row.entries,
                 size_bytes=row.size_bytes,
                 writer=row.writer,
+                author=row.author,
                 at_us=row.at_us,
                 jobs=jobs.get(row.image_id, 0),
                 models=[each.model for each in served if each.version == row.version],

@@ -1,4 +1,4 @@
-"""Lets a volume's history have gaps, also that of a volume which is deleted at present."""
+"""Lets a volume's history have gaps and authors, also if the volume is deleted at present."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ import sqlite3
 
 
 def migrate(db: sqlite3.Connection) -> None:
-    """Add the column ``follows_gap`` to all versions."""
+    """Add the columns ``follows_gap`` and ``author`` to all versions."""
     db.execute("ALTER TABLE volume_versions ADD COLUMN follows_gap INTEGER NOT NULL DEFAULT 0")
+    db.execute("ALTER TABLE volume_versions ADD COLUMN author TEXT NOT NULL DEFAULT ''")
+    db.execute("ALTER TABLE retired_versions ADD COLUMN author TEXT NOT NULL DEFAULT ''")
     for volume_id, text in db.execute("SELECT id, versions FROM deleted_volumes").fetchall():
-        versions = json.dumps([[*row, 0] for row in json.loads(text)], separators=(",", ":"))
+        versions = json.dumps([[*row, 0, ""] for row in json.loads(text)], separators=(",", ":"))
         db.execute("UPDATE deleted_volumes SET versions = ? WHERE id = ?", (versions, volume_id))

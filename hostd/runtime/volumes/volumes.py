@@ -545,12 +545,19 @@ class VolumeWriter:
         request = Request("apply", row.id, row.epoch, (image, changed), request_id=request_id)
         return Committed(await live.send(row, request), changed, base)
 
-    async def restore(self, volume_id: str, row: VersionRow, *, request_id: str = "") -> Committed:
+    async def restore(
+        self,
+        volume_id: str,
+        row: VersionRow,
+        *,
+        author: VolumeAuthor = UNKNOWN_AUTHOR,
+        request_id: str = "",
+    ) -> Committed:
         """Make an earlier version the newest again."""
 
         async def earlier(_: ImageId) -> tuple[ImageId, CommitRecord]:
             await self._have(row.image_id)
-            return row.image_id, CommitRecord(author=UNKNOWN_AUTHOR)
+            return row.image_id, CommitRecord(author=author)
 
         return await self._commit(volume_id, earlier, request_id)
 

@@ -472,6 +472,9 @@ class DoctorCheck(TypedDict):
 class Done(TypedDict):
     count: int
 
+class Effects(TypedDict):
+    notes: list[str]
+
 class EndpointInfo(TypedDict):
     id: str
     url: str
@@ -960,6 +963,7 @@ class JobDetails(TypedDict):
     time_s: float
     run_s: float | None
     left_s: float | None
+    drain_left_s: float | None
     hosts: list[str]
     place: int | None
     start: StartRange | None
@@ -972,6 +976,7 @@ class JobDetails(TypedDict):
     stalled_s: float | None
     progress: JobProgress | None
     warnings: list[str]
+    warning_codes: list[Literal["conflicts", "crash", "gang", "options", "unsaved"]]
     schedule: Schedule | None
     template_id: str
     is_withheld: bool
@@ -1057,6 +1062,7 @@ class JobInfo(TypedDict):
     time_s: float
     run_s: float | None
     left_s: float | None
+    drain_left_s: float | None
     hosts: list[str]
     place: int | None
     start: StartRange | None
@@ -1069,6 +1075,7 @@ class JobInfo(TypedDict):
     stalled_s: float | None
     progress: JobProgress | None
     warnings: list[str]
+    warning_codes: list[Literal["conflicts", "crash", "gang", "options", "unsaved"]]
     schedule: Schedule | None
     template_id: str
     is_withheld: bool
@@ -1376,6 +1383,10 @@ class Parameter(TypedDict):
     hint: str
     default: str | None
     schema: Schema
+
+class ParsedText(TypedDict):
+    env: dict[str, str]
+    command: list[str]
 
 class Policy(TypedDict):
     ownership: bool
@@ -2071,6 +2082,7 @@ class VolumeVersion(TypedDict):
     entries: int
     size_bytes: int
     writer: str
+    author: str
     at_us: int
     jobs: int
     models: list[str]
@@ -2147,7 +2159,7 @@ class WorkspaceInfo(TypedDict):
     created_at_us: int
     deleted_at_us: int
     warnings: list[str]
-    notices: list[str]
+    warning_codes: list[Literal["conflicts", "crash", "gang", "options", "unsaved"]]
     is_used_for_jobs: bool
     gpu_waits: list[str]
 

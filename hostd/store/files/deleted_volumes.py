@@ -98,7 +98,7 @@ def _undelete(db: sqlite3.Connection, index: int, command: UndeleteVolume) -> No
         is_private=True,  # Its grants have stayed.
     )
     objects.create_object(db, index, again)
-    sql = "INSERT INTO volume_versions VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+    sql = "INSERT INTO volume_versions VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
     db.executemany(sql, msgspec.json.decode(versions))
     if quota_bytes is not None:
         db.execute("INSERT OR REPLACE INTO quotas VALUES (?, ?)", (command.id, quota_bytes))

@@ -44,6 +44,7 @@ CREATE TABLE retired_versions (       -- the first eight columns are those of vo
     at_us          INTEGER NOT NULL,
     retired_at_us  INTEGER NOT NULL,
     why_released   TEXT NOT NULL,     -- a clause for the jobs' owners; '': it is not released
+    author         TEXT NOT NULL DEFAULT '',  -- as in volume_versions
     PRIMARY KEY (volume_id, version)
 ) STRICT;
 CREATE INDEX retired_versions_by_image ON retired_versions (volume_id, image_id);
@@ -75,7 +76,8 @@ class DropUnreadVersions(Change, frozen=True, kw_only=True):
 def retire(db: sqlite3.Connection, volume_id: str, first: int, last: int, *, at_us: int) -> int:
     """Take a range of versions out of a volume's history, and return how many there were."""
     chosen = "FROM volume_versions WHERE volume_id = ?1 AND version BETWEEN ?2 AND ?3"
-    sql = f"INSERT OR REPLACE INTO retired_versions SELECT {VERSION_COLUMNS}, ?4, '' {chosen}"
+    columns = f"{VERSION_COLUMNS}, ?4, '', author"
+    sql = f"INSERT OR REPLACE INTO retired_versions SELECT {columns} {chosen}"
     db.execute(sql, (volume_id, first, last, at_us))
     count = db.execute(f"DELETE {chosen}", (volume_id, first, last)).rowcount
     if count:

@@ -128,7 +128,7 @@ def _add_input(
 def _fill(db: sqlite3.Connection, _index: int, files: FillInput) -> None:
     db.execute(
         "INSERT OR IGNORE INTO volume_versions"
-        " SELECT id, 1, ?, ?, ?, '', 0, ?, 0 FROM objects WHERE id = ?",
+        " SELECT id, 1, ?, ?, ?, '', 0, ?, 0, '' FROM objects WHERE id = ?",
         (files.image_id, files.entries, files.size_bytes, files.at_us, files.volume_id),
     )
 

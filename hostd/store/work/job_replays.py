@@ -90,7 +90,7 @@ def add_first_version(db: sqlite3.Connection, copy: VolumeCopy, *, at_us: int) -
     """Give a new copy its files."""
     if copy.of_version:
         db.execute(
-            "INSERT INTO volume_versions VALUES (?, 1, ?, ?, ?, '', 0, ?, 0)",
+            "INSERT INTO volume_versions VALUES (?, 1, ?, ?, ?, '', 0, ?, 0, '')",
             (copy.id, copy.image_id, copy.entries, copy.size_bytes, at_us),
         )
 

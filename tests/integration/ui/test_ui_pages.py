@@ -337,7 +337,7 @@ def test_the_inside_of_a_container_is_seen(tab, host, tmp_path):
 def test_a_file_goes_into_a_volume_and_out_again(tab, host, tmp_path):
     (tmp_path / "table.csv").write_text("a,b\n1,2\n")
     page = tab().open(pages(host)["volume"])
-    page.locator("input[type=file]").set_input_files(tmp_path / "table.csv")
+    page.get_by_label("Upload files").set_input_files(tmp_path / "table.csv")
     page.get_by_role("button", name="table.csv", exact=True).click()
     expect(page.locator(".preview table")).to_contain_text("a")
     with page.expect_download() as download:
@@ -351,7 +351,7 @@ def test_the_files_of_one_upload_make_one_version(tab, host):
     volume = hostd.Volume.from_name("many", create_if_missing=True, client=host.client()).hydrate()
     files = [{"name": f"{n}.txt", "mimeType": "text/plain", "buffer": b"%d" % n} for n in range(12)]
     page = tab().open(f"/volumes/{volume.object_id}")
-    page.locator("input[type=file]").set_input_files(files)
+    page.get_by_label("Upload files").set_input_files(files)
     expect(page.get_by_text("12 uploaded")).to_be_visible()
     versions = host.client().request("GET", f"/api/v1/volumes/{volume.object_id}/versions")
     assert [each["entries"] for each in versions["items"]] == [12]

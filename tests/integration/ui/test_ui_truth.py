@@ -8,6 +8,8 @@ from playwright.sync_api import expect
 from tests.browser import act
 from tests.support.ui_actions import Things
 
+pytestmark = pytest.mark.takes_turns
+
 
 @pytest.fixture
 def things(host, tmp_path):

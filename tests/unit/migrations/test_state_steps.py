@@ -37,7 +37,7 @@ def test_the_versions_of_a_deleted_volume_fit_their_table(old):
     row = ["vo-1", 1, "im-1", 2, 3, "", 0, 4]
     old.add("deleted_volumes", id="vo-1", versions=json.dumps([row]))
     ((text,),) = old.migrated("SELECT versions FROM deleted_volumes")
-    assert json.loads(text) == [[*row, 0]]
+    assert json.loads(text) == [[*row, 0, ""]]
 
 
 def test_the_last_step_leads_to_the_present_schema():
