@@ -78,9 +78,17 @@ class ModelUsageReport(Reply, frozen=True, kw_only=True):
     next_cursor: str | None = None
 
 
+class ChatTurn(Record, frozen=True, kw_only=True):
+    """An earlier prompt of a chat, and its answer."""
+
+    prompt: Annotated[str, Meta(max_length=100_000)]
+    answer: Annotated[str, Meta(max_length=1_000_000)]
+
+
 class ModelPrompt(Record, frozen=True, kw_only=True):
-    """One message for a chat model."""
+    """The next message for a chat model."""
 
     model: Annotated[str, Meta(max_length=1_000)]
     environment: Name = "main"
     prompt: Annotated[str, Meta(min_length=1, max_length=100_000)]
+    earlier: Annotated[list[ChatTurn], Meta(max_length=1_000)] = []

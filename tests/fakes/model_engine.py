@@ -122,7 +122,10 @@ class Engine(BaseHTTPRequestHandler):
 
         if order == "hold":
             released.clear()
-        send([{"index": 0, "delta": {"role": "assistant", "content": WORD}, "finish_reason": None}])
+        text = WORD
+        if order == "repeat":
+            text = "|".join(f"{each['role']}: {each['content']}" for each in asked["messages"])
+        send([{"index": 0, "delta": {"role": "assistant", "content": text}, "finish_reason": None}])
         if order == "die":
             os._exit(1)
         while order == "hold" and not released.is_set():

@@ -119,7 +119,7 @@ export function LogView({ of, ofTasks, ranks = 0 }) {
         ${Array.from({ length: ranks }, (_, each) => html`<option value=${each}>Rank ${each}</option>`)}</select>` : null}
       <span class="muted">${digits(shown.count)} lines${follow ? ", following" : ""}</span>
       ${follow ? null : html`<button class="quiet" onClick=${() => (setFollow(true), older === "full" && setRound(round + 1))}>Jump to the newest</button>`}
-      <a class="button" href=${address({ tail: 1_000_000 })} download=${`${of}.jsonl`}>Download</a>
+      <a class="button" href=${`/api/v1/logs/${encodeURIComponent(of)}?format=text&tail=1000000`} download=${`${of}.log`}>Download the log</a>
     </div>
     <div class="lines" ref=${frame} onScroll=${onScroll} tabindex="0" role="log">
       ${problem ? html`<p class="muted">${problem}</p>` : !shown.count ? html`<p class="muted">No lines ${text ? "with this" : "yet"}</p>` : null}

@@ -12,7 +12,13 @@ export const ALL_TOOLS = /** @type {[string, string, string][]} */ ([...TOOLS, [
 
 /** The command of a terminal. In tmux it outlasts the tab, and the next tab finds it again. */
 export const LASTING_SHELL = {
-  args: ["/bin/sh", "-c", "command -v tmux >/dev/null && exec tmux new-session -A -s browser; command -v bash >/dev/null && exec bash -l; exec sh -l"],
+  args: [
+    "/bin/sh",
+    "-c",
+    // tmux keeps the earlier lines, and lets the wheel scroll them only with this option.
+    "command -v tmux >/dev/null && exec tmux new-session -A -s browser \\; set-option mouse on;" +
+      " command -v bash >/dev/null && exec bash -l; exec sh -l",
+  ],
 };
 
 /** How long a workspace may take to start or stop: it may wait in the queue, or save its files. */

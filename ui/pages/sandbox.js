@@ -1,13 +1,12 @@
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { allows, lacks, Private, useAccess } from "../lib/access.js";
 import { Action } from "../lib/action.js";
-import { problemOf, request } from "../lib/api.js";
 import { Files } from "../lib/files.js";
 import { useResource } from "../lib/live.js";
-import { plain } from "../lib/logview.js";
 import { whose } from "../lib/owners.js";
 import { Ago, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
+import { Commands } from "../lib/sandbox_commands.js";
 import { refusal } from "../lib/session.js";
 import { sharedWith, Sharing } from "../lib/sharing.js";
 import { Terminal } from "../lib/terminal.js";
@@ -35,41 +34,4 @@ export default function Sandbox({ id }) {
         ...Object.entries(one.tags), ...one.tunnels.map((/** @type {any} */ each) => [`Port ${each.port}`, `${each.host}:${each.host_port}${each.hint ? ` (${each.hint})` : ""}`]),
       ]} />`}`}<//>`}
   <//>`;
-}
-
-const OUTPUT_MAX = 200_000;
-
-/** One command after the other, with what it wrote. @param {{id: string}} props */
-function Commands({ id }) {
-  const [typed, setTyped] = useState("");
-  const [busy, setBusy] = useState(false);
-  const [done, setDone] = useState(/** @type {{command: string, output: string, status: number | null}[]} */ ([]));
-  /** @param {Event} event */
-  const run = async (event) => {
-    event.preventDefault();
-    const command = typed;
-    setBusy(true);
-    setTyped("");
-    const result = { command, output: "", status: /** @type {number | null} */ (null) };
-    setDone((before) => [...before, result].slice(-50));
-    try {
-      const { id: process } = await request("POST", `/sandboxes/${id}/processes`, { args: ["/bin/sh", "-c", `exec 2>&1; ${command}`] });
-      const base = `/sandboxes/${id}/processes/${process}`;
-      const response = await fetch(`/api/v1${base}/stdout`);
-      if (!response.ok) throw new Error((await problemOf(response)).detail);
-      result.output = (await response.text()).slice(-OUTPUT_MAX);
-      result.status = (await request("GET", `${base}?wait_s=5`)).returncode;
-    } catch (/** @type {any} */ error) {
-      result.output = error.message;
-    }
-    setDone((before) => [...before]);
-    setBusy(false);
-  };
-  return html`<section class="commands">
-    ${done.map((each) => html`<pre class="text"><strong>$ ${each.command}</strong>\n${each.output.split("\n").map(plain).join("\n")}${each.status ? html`<small>status ${each.status}</small>` : null}</pre>`)}
-    <form class="toolbar" onSubmit=${run}>
-      <input class="mono wide" aria-label="Command" placeholder="Command for the shell" required disabled=${busy} value=${typed} onInput=${(/** @type {any} */ e) => setTyped(e.target.value)} />
-      <button class="primary" disabled=${busy}>${busy ? "Running" : "Run"}</button>
-    </form>
-  </section>`;
 }

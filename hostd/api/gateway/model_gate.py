@@ -323,9 +323,14 @@ class ModelGate:
         self, request: web.BaseRequest, client: WebClient, person: str, wanted: ModelPrompt
     ) -> web.StreamResponse:
         """Stream a model's answer to somebody whom the API has admitted, and count their use."""
+        earlier = [
+            {"role": role, "content": text}
+            for turn in wanted.earlier
+            for role, text in (("user", turn.prompt), ("assistant", turn.answer))
+        ]
         chat = {
             "model": wanted.model,
-            "messages": [{"role": "user", "content": wanted.prompt}],
+            "messages": [*earlier, {"role": "user", "content": wanted.prompt}],
             "stream": True,
             "stream_options": {"include_usage": True},
         }

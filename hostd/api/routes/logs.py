@@ -33,12 +33,14 @@ from hostd.errors import Error, NotFoundError
 from hostd.ids import HostId
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Lines
+from hostd.shared.terminal_text import harmless_output
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000
 LINES_AT_ONCE = 1_000
 CATCH_UP_S = 2.0
 """If this host's copy of the state is not current within this time, the leader reads the log."""
+_COLOURS = re.compile(r"\x1b\[[0-9;:]*[mK]")
 _OPEN_WITHOUT_RECORD = re.compile(r"(ap|fc|fu|ct|bd)-(?!w)")
 """Logs that operators may read even if the leader has no record of their work, because that has
 expired, or comes back with its client. The ids of private containers begin with ``ct-w``."""
@@ -86,6 +88,7 @@ async def _ask_leader(
         ("until_us", "only lines until then, that moment included; following ends then"),
         ("text", "only lines that contain this, in any case"),
         ("rank", "of a job with several nodes: only the lines of this rank"),
+        ("format", "text: only what was written, as a plain file"),
     ),
 )
 async def read_logs(
@@ -121,7 +124,7 @@ async def read_logs(
     by_id = request.rel_url.with_path(f"{V1}/logs/{log_id}").with_query(request.query)
     if HERE not in request.headers and (host_id := builds.other_host_of(log_id)):
         return await forwarder.forward(request, host_id, path=str(by_id))
-    for_others = str(by_id.update_query(follow=0))
+    for_others = str(by_id.update_query(follow=0).without_query_params("format"))
     is_part = HERE in request.headers and is_from_host(request)
     body = await request.read() if is_part else b""
     now_us = clock.wall_us()
@@ -145,16 +148,41 @@ async def read_logs(
     async with aclosing(pages):
         # The reply begins with the first page: until then an unknown id can be told as such.
         page = await anext(pages, None)
-        response = await start_lines(request)
-        lines_in_turn = 0
+        is_text = request.query.get("format") == "text"
+        response = await (_start_text(request, log_id) if is_text else start_lines(request))
+        spell = _text_of if is_text else line_of
+        lines_in_turn = lines_sent = 0
         while page is not None:
             for start in range(0, len(page), LINES_AT_ONCE):
                 lines = page[start : start + LINES_AT_ONCE]
-                await response.write(b"".join(map(line_of, lines)))
+                await response.write(b"".join(map(spell, lines)))
+                lines_sent += len(lines)
                 lines_in_turn += len(lines)
                 if lines_in_turn >= LINES_AT_ONCE:  # A write to a quick client never gives way.
                     lines_in_turn = 0
                     await asyncio.sleep(0)
             page = await anext(pages, None)
+    if is_text and lines_sent == TAIL_MAX:
+        await response.write(f"hostd: these are the last {TAIL_MAX:,} lines\n".encode())
     await response.write_eof()
     return response
+
+
+async def _start_text(request: web.Request, log_id: str) -> web.StreamResponse:
+    name = re.sub(r"[^\w-]", "_", log_id, flags=re.ASCII)
+    headers = {
+        "Cache-Control": "no-store",
+        "Content-Type": "text/plain; charset=utf-8",
+        "Content-Disposition": f'attachment; filename="{name}.log"',
+        "X-Content-Type-Options": "nosniff",
+    }
+    response = web.StreamResponse(headers=headers)
+    await response.prepare(request)
+    return response
+
+
+def _text_of(line: LogLine) -> bytes:
+    """Return a line without escape sequences, since a colleague may print it in a terminal."""
+    rank = "" if line.rank is msgspec.UNSET else f"[rank {line.rank}] "
+    text = _COLOURS.sub("", harmless_output(line.text))
+    return f"{rank}{text}\n".encode(errors="replace")

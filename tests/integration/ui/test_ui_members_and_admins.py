@@ -117,11 +117,17 @@ def test_a_models_answer_streams_stays_text_and_counts_as_the_members_use(tab):
     use = page.get_by_role("region", name="use").get_by_role("cell")
     expect(use).to_have_text(["lab/chat", "ada", "1", "5", "2"])
     send(page, "hold")
-    expect(page.locator(".answer")).to_have_text(MARKUP)
+    expect(page.locator(".answer")).to_have_text([f"{MARKUP}!", MARKUP])
     models = page.get_by_role("region", name="models")
     expect(models).to_contain_text("1 request running")
     page.get_by_role("button", name="Stop").click()
     expect(models).to_contain_text("0 requests running")
+    send(page, "repeat")
+    turns = f"user: hello|assistant: {MARKUP}!|user: hold|assistant: {MARKUP}|user: repeat!"
+    expect(page.locator(".answer").nth(2)).to_have_text(turns)
+    page.get_by_role("button", name="New chat").click()
+    send(page, "repeat")
+    expect(page.locator(".answer")).to_have_text(["user: repeat!"])
 
 
 @pytest.mark.usefixtures("_model")

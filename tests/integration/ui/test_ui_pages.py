@@ -287,6 +287,38 @@ def test_a_command_in_a_sandbox_shows_what_it_wrote(tab, host):
     expect(page.locator(".commands pre")).to_contain_text("status 1")
 
 
+def test_a_long_command_in_a_sandbox_shows_its_output_and_is_stopped(tab, host):
+    page = tab().open(pages(host)["sandbox"])
+    page.get_by_label("Command").fill("echo $((6 * 7)); sleep 600 | cat; echo never")
+    page.keyboard.press("Enter")
+    expect(page.locator(".commands pre")).to_contain_text("42")
+    page.get_by_role("button", name="Stop the command").click()
+    expect(page.locator(".commands pre")).to_contain_text("status 137")
+    page.get_by_label("Command").fill("cat /proc/[0-9]*/comm | grep -c sleep | sed s/^/count=/")
+    page.keyboard.press("Enter")
+    expect(page.locator(".commands pre").last).to_contain_text("count=0")
+
+
+def test_the_wheel_scrolls_a_terminal(tab, host):
+    page = tab().open(pages(host)["sandbox"] + "?tab=terminal")
+    page.locator(".xterm-helper-textarea").press_sequentially("seq 1000 1200\n")
+    expect(page.locator(".xterm-rows")).to_contain_text("1200")
+    page.locator(".terminal").first.hover()
+    page.mouse.wheel(0, -3_000)
+    expect(page.locator(".xterm-rows")).not_to_contain_text("1200")
+
+
+def test_a_log_is_downloaded_whole_and_as_text(tab, host):
+    page = tab().open(pages(host)["call-log"])
+    page.get_by_label("Search the whole log").fill("nothing has this")
+    expect(page.locator(".lines")).to_contain_text("No lines with this")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download the log").click()
+    text = download.value.path().read_text()
+    assert re.search(r"^alpha=-1 .*red", text, re.MULTILINE)
+    assert "\x1b" not in text
+
+
 def test_a_schedule_is_paused_and_a_secret_made_and_deleted(tab, host):
     one = tab()
     page = one.open("/schedules")

@@ -1,5 +1,6 @@
 """A sweep's page, the comparison of jobs, and the actions that keep results."""
 
+import csv
 import json
 import re
 
@@ -41,6 +42,19 @@ def test_a_sweeps_page_leads_with_curves_and_a_table_that_sorts(tab):
     expect(results).to_contain_text("by epoch, from the log")
     results.get_by_role("button", name="width").click()
     expect(results.locator("td a")).to_have_text(["rates_0", "rates_2", "rates_1", "rates_3"])
+
+
+def test_two_runs_of_a_sweep_are_picked_and_its_table_is_downloaded(tab):
+    page = tab().open("/jobs/rates")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download CSV").click()
+    assert len(list(csv.DictReader(download.value.path().read_text().splitlines()))) == 4
+    page.get_by_label("Pick rates_0").check()
+    page.get_by_label("Pick rates_2").check()
+    page.get_by_role("link", name="Compare 2 runs").click()
+    table = page.get_by_role("table", name="Side by side")
+    expect(table.locator("thead a")).to_have_text(["rates_0", "rates_2"])
+    expect(table.locator("tr.differs", has_text="lr").locator("td")).to_have_text(["0.1", "0.01"])
 
 
 def test_a_chart_shows_the_value_under_the_pointer_in_each_view(tab, host):
@@ -108,7 +122,9 @@ def test_a_job_is_kept_and_compared(tab, diverged):
     act(page, "Stop keeping")
     page.get_by_role("link", name="Compare").click()
     page.get_by_label("Add a job").select_option(diverged)
-    expect(page.locator("tbody tr").last).to_contain_text("odd *")
+    expect(page.get_by_role("region", name="runs").locator("tbody tr").last).to_contain_text(
+        "odd *"
+    )
     found = violations(page, "compare", [(1400, "light"), (390, "dark")])
     assert found == {}, json.dumps(found, indent=1)
 
@@ -182,8 +198,8 @@ def test_arguments_that_most_runs_lack_share_a_column(tab, host, tmp_path):
     for name in ("wd", "depth", "heads"):
         run_trainer(host, tmp_path, name, "run.sh", f"--{name}", "2")
     page = tab().open("/compare?jobs=wd,depth,heads")
-    expect(page.locator("th").nth(2)).to_have_text("Arguments")
-    expect(page.locator("th").nth(3)).to_have_text("last loss")
+    expect(page.get_by_role("region", name="runs").locator("th").nth(4)).to_have_text("Arguments")
+    expect(page.get_by_role("region", name="runs").locator("th").nth(5)).to_have_text("last loss")
 
 
 def test_the_queue_does_not_explain_a_success_by_its_state(tab):

@@ -19,14 +19,15 @@ async function refusalOf(response) {
  * Yield the pieces of the answer. An answer that breaks off ends with an error.
  * @param {api.ServedModelInfo} model
  * @param {string} prompt
+ * @param {{prompt: string, answer: string}[]} earlier The turns of the chat so far.
  * @param {AbortSignal} signal
  * @returns {AsyncGenerator<Choice>}
  */
-export async function* answerOf(model, prompt, signal) {
+export async function* answerOf(model, prompt, earlier, signal) {
   const response = await fetch("/api/v1/models/chat", {
     method: "POST",
     headers: { "Content-Type": "application/json" },
-    body: JSON.stringify({ model: model.id, environment: model.environment, prompt }),
+    body: JSON.stringify({ model: model.id, environment: model.environment, prompt, earlier }),
     signal,
   });
   if (!response.ok || !response.body) throw await refusalOf(response);

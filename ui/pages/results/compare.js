@@ -5,6 +5,7 @@ import { useResource } from "../../lib/live.js";
 import { Empty, Loaded, Page } from "../../lib/page.js";
 import { query, setQuery } from "../../lib/router.js";
 import { MetricFilter, resultsPath, Runs, useResults } from "./runs.js";
+import { SIDE_BY_SIDE_MAX, SideBySide } from "./side_by_side.js";
 
 const CHARTS = 4;
 const OFFERED = "/jobs?all=1&limit=100";
@@ -36,7 +37,10 @@ export default function Compare() {
   if (query("all") === "1") words.push("--all");
   if (query("mean_over")) words.push("--mean-over", query("mean_over"));
   /** @param {api.RunComparison} table */
-  const draw = (table) => html`<${Runs} table=${table} />
+  const draw = (table) => html`
+    ${table.items.length > 1 && table.items.length <= SIDE_BY_SIDE_MAX &&
+    html`<${SideBySide} table=${table} />`}
+    <${Runs} table=${table} />
     <p class="muted whole">${table.metrics.length
       ? `Metrics: ${table.metrics.map((each) => each.name).join(", ")}`
       : "No run has printed or written such a metric."}</p>`;

@@ -6,7 +6,7 @@ import { request } from "../../lib/api.js";
 import { look } from "../../lib/files.js";
 import { count, moment } from "../../lib/fmt.js";
 import { whose } from "../../lib/owners.js";
-import { Runs, useResults } from "./runs.js";
+import { resultsPath, Runs, useResults } from "./runs.js";
 
 const CHARTS = 3;
 const PICTURES = 6;
@@ -92,6 +92,8 @@ export function ResultActions({ job, record }) {
     " If the lab limits the age of jobs, so may the job with its files.";
   if (job.schedule) return null;
   return html`<a class="button" href=${`/compare?jobs=${job.id}`}>Compare</a>
+    ${job.array && job.id === id && job.started_at_us &&
+    html`<a class="button" download href=${`/api/v1${resultsPath([id], ".csv")}`}>Download CSV</a>`}
     ${record?.is_kept
       ? html`<${Action} text="Stop keeping" ...${keep} what=${`Stop keeping ${thing}?`}
           consequence=${consequence}

@@ -177,13 +177,37 @@ function Values({ table }) {
 
 /** @param {Shown} props */
 function RunTable({ table, hidden, setHidden }) {
-  const columns = useMemo(() => columnsOf({ table, hidden, setHidden }), [table, hidden]);
+  const [picked, setPicked] = useState(/** @type {string[]} */ ([]));
+  const columns = useMemo(
+    () => [
+      ...(table.items.length > 2 ? [pickColumn(picked, setPicked)] : []),
+      ...columnsOf({ table, hidden, setHidden }),
+    ],
+    [table, hidden, picked],
+  );
+  const compare = picked.length > 1
+    ? html`<a class="button" href=${`/compare?jobs=${picked}`} onClick=${() => setPicked([])}>
+        Compare ${count(picked.length, "run")}</a>`
+    : html`<span class="muted">Pick runs in the first column to see them side by side.</span>`;
   const rank = (/** @type {api.ComparedRun} */ run) => run.rank ?? table.items.length;
   const ranked = useMemo(() => [...table.items].sort((a, b) => rank(a) - rank(b)), [table]);
-  return html`<${Table} rows=${query("runs.sort") ? table.items : ranked}
+  return html`${table.items.length > 2 && html`<div class="toolbar picking">${compare}</div>`}
+    <${Table} rows=${query("runs.sort") ? table.items : ranked}
       columns=${columns} name="runs" />
     ${table.items.some((run) => !run.is_finished) &&
     html`<p class="muted">* This run is unfinished, so its values are not final.</p>`}`;
+}
+
+/** @param {string[]} picked @param {(ids: string[]) => void} setPicked @returns {Column} */
+function pickColumn(picked, setPicked) {
+  /** @param {string} id */
+  const toggle = (id) =>
+    setPicked(picked.includes(id) ? picked.filter((each) => each !== id) : [...picked, id]);
+  return {
+    name: "Pick",
+    of: (run) => html`<input type="checkbox" aria-label=${`Pick ${run.name}`}
+      checked=${picked.includes(run.id)} onChange=${() => toggle(run.id)} />`,
+  };
 }
 
 /** @param {Shown} shown @returns {Column[]} */
@@ -209,6 +233,7 @@ function columnsOf({ table, hidden, setHidden }) {
   /** @type {Column[]} */
   const columns = [
     { name: "Run", by: (run) => runs.indexOf(run), of: link },
+    { name: "State", by: (run) => run.state, of: (run) => html`<${State} state=${run.state} />` },
     ...(table.ranking ? [scoreColumn(runs)] : []),
     ...given.slice(0, ARGUMENTS_FIRST),
     ...metrics.flatMap((metric) => [
@@ -216,7 +241,6 @@ function columnsOf({ table, hidden, setHidden }) {
       ...(metric.goal && metric.has_curve ? [metricColumn(metric, "best", runs)] : []),
     ]),
     ...given.slice(ARGUMENTS_FIRST),
-    { name: "State", by: (run) => run.state, of: (run) => html`<${State} state=${run.state} />` },
     { name: "Time", right: true, by: (run) => run.run_s, of: (run) => span(run.run_s) },
     {
       name: hours === "gpu_hours" ? "GPU-h" : "Core-h",

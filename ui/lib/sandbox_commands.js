@@ -1,0 +1,68 @@
+// Runs one command after the other in a sandbox, and shows what each writes while it runs.
+import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { APIError, asAPIError, change, newKey, problemOf, request, toastError } from "./api.js";
+import { plain } from "./logview.js";
+
+const OUTPUT_MAX = 200_000;
+const COMMANDS_MAX = 50;
+const SIGTERM = 15;
+/** A signal reaches only this shell, which then ends its whole process group. */
+const SHELL = `exec 2>&1; trap 'kill -KILL -$$ $!' TERM; /bin/sh -c "$0" & wait $!`;
+
+/** @typedef {{command: string, output: string, end: string, path: string}} Run */
+
+/** @param {string} id @param {Run} run @param {AbortSignal} signal @param {() => void} redraw */
+async function follow(id, run, signal, redraw) {
+  const wanted = { id: `pr-${newKey()}`, args: ["/bin/sh", "-c", SHELL, run.command] };
+  const process = await change("POST", `/sandboxes/${id}/processes`, wanted);
+  run.path = `/sandboxes/${id}/processes/${process.id}`;
+  redraw();
+  const response = await fetch(`/api/v1${run.path}/stdout`, { signal });
+  if (!response.ok || !response.body) throw new APIError(await problemOf(response));
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let read = await reader.read(); !read.done; read = await reader.read()) {
+    run.output = (run.output + read.value).slice(-OUTPUT_MAX);
+    redraw();
+  }
+  const { returncode } = await request("GET", `${run.path}?wait_s=5`);
+  return returncode ? `status ${returncode}` : "";
+}
+
+/** @param {Run} run */
+const drawRun = ({ command, output, end }) => html`<pre class="text">
+  <strong>$ ${command}</strong>${`\n${output.split("\n").map(plain).join("\n")}`}
+  ${end && html`<small>${end}</small>`}</pre>`;
+
+/** @param {{id: string}} props */
+export function Commands({ id }) {
+  const [typed, setTyped] = useState("");
+  const [runs, setRuns] = useState(/** @type {Run[]} */ ([]));
+  const [running, setRunning] = useState(/** @type {Run | null} */ (null));
+  const leaving = useRef(new AbortController()).current;
+  useEffect(() => () => leaving.abort(), []);
+
+  /** @param {Event} event */
+  async function submit(event) {
+    event.preventDefault();
+    if (running) return;
+    const run = { command: typed, output: "", end: "", path: "" };
+    setTyped("");
+    setRunning(run);
+    setRuns([...runs, run].slice(-COMMANDS_MAX));
+    const redraw = () => setRuns((before) => [...before]);
+    run.end = await follow(id, run, leaving.signal, redraw).catch((e) => asAPIError(e).message);
+    setRunning(null);
+  }
+  const stop = () => change("POST", `${running?.path}/signal/${SIGTERM}`).catch(toastError);
+  /** @param {{target: HTMLInputElement}} event */
+  const onInput = ({ target }) => setTyped(target.value);
+  return html`<section class="commands">
+    ${runs.map(drawRun)}
+    <form class="toolbar" onSubmit=${submit}>
+      <input class="mono wide" aria-label="Command" placeholder="Command for the shell" required
+        value=${typed} onInput=${onInput} />
+      <button class="primary" disabled=${!!running}>${running ? "Running" : "Run"}</button>
+      ${running?.path && html`<button type="button" onClick=${stop}>Stop the command</button>`}
+    </form>
+  </section>`;
+}
