@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 from functools import cache
 from html import escape
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
 from aiohttp import web
@@ -19,12 +20,23 @@ import hostd
 from hostd.api import webui
 from hostd.api.manual_sidebar import INTERNALS, sidebar
 from hostd.shared import manual
+from hostd.store.engine.text_search import Match, TextIndex
 
 if TYPE_CHECKING:
     from markdown_it.token import Token
 
 BASE = "/manual/"
-HITS_MAX, WORDS_MAX, EXCERPT_LENGTH = 40, 10, 240
+HITS_MAX, WORDS_MAX, CANDIDATES_MAX = 40, 10, 300
+GUIDE_FACTOR = 2.0
+"""A guide comes before the reference's many short sections on the same subject."""
+STOP_WORDS = frozenset(
+    re.findall(
+        r"\w+",
+        "a am an and are be can could do does for from how i if in is it me my of on or our should"
+        " that the there this to was we what when where which who why will with would you your s t",
+    )
+)
+"""These make a question of some words, and say nothing about its subject."""
 _PAGE = """<!doctype html>
 <html lang="en">
 <head>
@@ -58,8 +70,24 @@ class Section:
     """A heading with its text, which is the unit of the search."""
 
     address: str
-    title: str
+    page_title: str
+    heading: str
     text: str
+    order: int
+    """Its place on its page, from 0."""
+
+    @property
+    def title(self) -> str:
+        """The heading, after that of its page."""
+        is_top = self.heading == self.page_title
+        return self.heading if is_top else f"{self.page_title}: {self.heading}"
+
+
+class Hit(NamedTuple):
+    """A section that the search has found, and the passage with the words."""
+
+    section: Section
+    excerpt: str
 
 
 @dataclass(frozen=True)
@@ -129,39 +157,55 @@ def rendered(name: str) -> Page:
     sections = (
         Section(
             f"{BASE}{name}#{quote(anchor)}",
-            heading if heading == title else f"{title}: {heading}",
+            title,
+            heading,
             " ".join(" ".join(texts).split()),
+            order,
         )
-        for anchor, heading, texts in parts
+        for order, (anchor, heading, texts) in enumerate(parts)
     )
     return Page(title, html, tuple(sections), tuple(headings))
 
 
-def search(query: str) -> list[Section]:
-    """Return the sections that have all words, the best first. Blocks."""
-    words, scored = query.casefold().split()[:WORDS_MAX], []
-    for name in (each for each in manual.pages() if not each.startswith(INTERNALS)):
-        for section in rendered(name).sections:
-            title, text = section.title.casefold(), section.text.casefold()
-            if all(word in title or word in text for word in words):
-                score = sum(10 * (word in title) + min(text.count(word), 5) for word in words)
-                # A guide comes before the reference's many short sections on the same subject.
-                score += 10 * (" ".join(words) in text) - 8 * name.startswith("reference/")
-                scored.append((score, section))
-    return [section for _, section in sorted(scored, key=lambda each: -each[0])[:HITS_MAX]]
+@cache
+def _index() -> tuple[list[Section], TextIndex]:
+    names = (each for each in manual.pages() if not each.startswith((INTERNALS, "index")))
+    sections = [section for name in names for section in rendered(name).sections]
+    index = TextIndex((each.heading, each.page_title, each.text) for each in sections)
+    atexit.register(index.close)
+    return sections, index
+
+
+def search(query: str) -> list[Hit]:
+    """Return the sections that answer a question or have some words, the best first. Blocks."""
+    typed = re.findall(r"\w+(?:[-./]\w+)*", query.casefold())
+    words = ([each for each in typed if each not in STOP_WORDS] or typed)[:WORDS_MAX]
+    if not words:
+        return []
+    sections, index = _index()
+
+    def weighted(match: Match) -> float:
+        section = sections[match.position]
+        is_guide = not section.address.startswith(f"{BASE}reference/")
+        # A page begins with what most readers need, and goes on to rarer cases.
+        return match.relevance * (GUIDE_FACTOR if is_guide else 1) * (1 + 1 / (3 + section.order))
+
+    # A question often has a word that its answer lacks, so sections with some of them follow.
+    found: dict[int, Match] = {}
+    for needs_all in (True, False):
+        matches = index.search(words, needs_all=needs_all, limit=CANDIDATES_MAX)
+        for match in sorted(matches, key=weighted, reverse=True):
+            found.setdefault(match.position, match)
+    return [Hit(sections[each.position], each.excerpt) for each in found.values()][:HITS_MAX]
 
 
 def _results(query: str) -> str:
     items = []
-    for section in search(query):
-        at = max(section.text.casefold().find(query.casefold().split()[0]) - 60, 0)
-        excerpt = "…" * (at > 0) + section.text[at : at + EXCERPT_LENGTH] + "…"
+    for section, excerpt in search(query):
         link = f'<a href="{escape(section.address)}">{escape(section.title)}</a>'
         items.append(f"<li>{link}<p>{escape(excerpt)}</p></li>")
     found = (
-        f'<ol class="hits">{"".join(items)}</ol>'
-        if items
-        else "<p>No page has all of these words.</p>"
+        f'<ol class="hits">{"".join(items)}</ol>' if items else "<p>No page has these words.</p>"
     )
     return f"<h1>Search for “{escape(query)}”</h1>{found}"
 

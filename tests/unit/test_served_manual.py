@@ -50,9 +50,29 @@ def test_the_sidebar_has_every_page_but_the_internals():
 
 def test_the_search_leaves_out_the_internals():
     assert "SQLite" in manual.text_of("internals/adr/0004-own-raft-in-one-sqlite-file")
-    addresses = [each.address for each in manual_pages.search("sqlite")]
+    addresses = [each.section.address for each in manual_pages.search("sqlite")]
     assert addresses
     assert [each for each in addresses if "/internals/" in each] == []
+
+
+@pytest.mark.parametrize(
+    ("question", "page"),
+    [
+        ("How do I submit a job?", "use/run-jobs"),
+        ("submitting jobs", "use/run-jobs"),
+        ("How can I share a volume with my colleague?", "use/sharing"),
+        ("restoring backups", "admin/backup"),
+        ("what do I do when hosts have failed", "admin/when-hosts-fail"),
+    ],
+)
+def test_a_question_finds_its_guide_among_the_first_three(question, page):
+    found = [urlsplit(each.section.address).path for each in manual_pages.search(question)]
+    assert BASE + page in found[:3]
+
+
+@pytest.mark.parametrize("query", ['"job', "job AND (", "NEAR(job*", "title:job -x", "job\0"])
+def test_the_engines_own_syntax_is_only_text(query):
+    assert manual_pages.search(query)
 
 
 def test_notes_for_the_tests_are_not_shown():

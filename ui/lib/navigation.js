@@ -46,6 +46,28 @@ const SECTIONS = [
 /** All pages that the search and the keyboard lead to. */
 export const PLACES = SECTIONS.flatMap((section) => section.places);
 
+/**
+ * Further pages for the search, with other words for each and the least role that may see it.
+ * @type {[text: string, path: string, words: string, role?: string][]}
+ */
+export const OTHER_PAGES = [
+  ["First steps", "/welcome", "welcome start"],
+  ["Compare runs", "/compare", "results"],
+  ["Builds", "/builds", ""],
+  ["Compare images", "/images/overlap", ""],
+  ["Tokens", "/admin?tab=tokens", "laptop"],
+  ["Proxy tokens", "/endpoints?tab=tokens", "model keys"],
+  ["Cloud costs", "/cloud?tab=costs", "budget"],
+  ["Audit log", "/events", ""],
+  ["Users", "/admin?tab=users", "people roles"],
+  ["Fair shares", "/admin?tab=shares", "groups caps"],
+  ["Cluster", "/admin?tab=members", "health leader"],
+  ["Invitations", "/admin?tab=invitations", "invite", "admin"],
+  ["Everybody's workspaces", "/admin?tab=workspaces", "", "admin"],
+  ["Settings", "/admin?tab=settings", "configuration", "admin"],
+  ["Storage", "/admin?tab=storage", "backups copies quotas", "admin"],
+];
+
 /** The places of the pages that no menu lists. */
 const BELONGS_TO = new Map([
   ["/jobs", "/queue"], ["/compare", "/queue"], ["/builds", "/images"], ["/welcome", "/"],

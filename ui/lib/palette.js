@@ -1,8 +1,10 @@
 // Search and jump: pages, what the open page can do, and everything that has a name or id.
 import { html, signal, useEffect, useRef, useState } from "../vendor/preact.js";
 import { request } from "./api.js";
+import { OTHER_PAGES } from "./navigation.js";
 import { fullName } from "./owners.js";
 import { go, pageOf } from "./router.js";
+import { refusal } from "./session.js";
 
 /** Whether it is open. */
 export const palette = signal(false);
@@ -10,10 +12,13 @@ export const palette = signal(false);
 const SHOWN_MAX = 16;
 const TYPING_PAUSE_MS = 250;
 
-/** @typedef {{text: string, kind: string, to: string, press?: HTMLElement}} Target press: a button of the page */
+/** @typedef {{text: string, kind: string, to: string, press?: HTMLElement, words?: string}} Target press: a button of the page; words: it is found by these too */
 
 /** The buttons of the open page. @returns {Target[]} */
 const actions = () => [...document.querySelectorAll(".page-head .actions button:not(:disabled)")].map((button) => ({ text: button.textContent ?? "", kind: "on this page", to: "", press: /** @type {HTMLElement} */ (button) }));
+
+/** @returns {Target[]} */
+const otherPages = () => OTHER_PAGES.filter(([, , , role = "viewer"]) => !refusal(role)).map(([text, to, words]) => ({ text, kind: "page", to, words }));
 
 /** Work of every kind. The leader searches it, so old jobs are found too. @param {string} text @returns {Promise<Target[]>} */
 async function work(text) {
@@ -45,7 +50,7 @@ export function Palette({ places }) {
 /** @param {{places: [string, string, string][]}} props */
 function Search({ places }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
-  const [all, setAll] = useState(() => [...actions(), ...places.map(([text, to, key]) => /** @type {Target} */ ({ text, kind: `g ${key}`, to }))]);
+  const [all, setAll] = useState(() => [...actions(), ...places.map(([text, to, key]) => /** @type {Target} */ ({ text, kind: `g ${key}`, to })), ...otherPages()]);
   const [typed, setTyped] = useState("");
   const [at, setAt] = useState(0);
   useEffect(() => {
@@ -61,23 +66,25 @@ function Search({ places }) {
     return () => ((isCurrent = false), clearTimeout(timer));
   }, [longest]);
   const listed = new Set(all.map((each) => each.text));
-  const known = [...all, ...searched.filter((each) => !listed.has(each.text))].filter((each) => words.every((word) => `${each.text} ${each.kind}`.toLowerCase().includes(word))).slice(0, SHOWN_MAX);
-  const shown = known.length || !pageOf(typed.trim()) ? known : [{ text: typed, kind: "by its id", to: pageOf(typed.trim()) }];
+  const known = [...all, ...searched.filter((each) => !listed.has(each.text))].filter((each) => words.every((word) => `${each.text} ${each.kind} ${each.words ?? ""}`.toLowerCase().includes(word))).slice(0, SHOWN_MAX);
+  const byId = known.length || !pageOf(typed.trim()) ? [] : [{ text: typed, kind: "by its id", to: pageOf(typed.trim()) }];
+  const inManual = words.length ? [{ text: "Search the manual for this", kind: "manual", to: `/manual/?q=${encodeURIComponent(typed)}` }] : [];
+  const shown = [...known, ...byId, ...inManual];
   const close = () => (palette.value = false);
   /** @param {Target} target */
-  const open = (target) => (close(), dialog.current?.close(), target.press ? target.press.click() : go(target.to));
+  const open = (target) => (close(), dialog.current?.close(), target.press ? target.press.click() : target.kind === "manual" ? window.open(target.to) : go(target.to));
   /** @param {KeyboardEvent} event */
   const key = (event) => {
     const step = event.key === "ArrowDown" ? 1 : event.key === "ArrowUp" ? -1 : 0;
     if (step) event.preventDefault(), setAt((at + step + shown.length) % (shown.length || 1));
     if (event.key === "Enter" && shown[at]) event.preventDefault(), open(shown[at]);
   };
-  return html`<dialog class="palette" ref=${dialog} onClose=${close} aria-label="Search">
-    <input autofocus type="search" role="combobox" aria-expanded="true" aria-controls="found" aria-activedescendant=${`found-${at}`} aria-label="Search or jump to"
+  return html`<dialog class="palette" ref=${dialog} onClose=${close} onClick=${(/** @type {Event} */ event) => event.target === dialog.current && close()} aria-label="Search">
+    <header><input autofocus type="search" role="combobox" aria-expanded="true" aria-controls="found" aria-activedescendant=${`found-${at}`} aria-label="Search or jump to"
       placeholder="Name, id or page" value=${typed} onKeyDown=${key} onInput=${(/** @type {any} */ e) => (setTyped(e.target.value), setAt(0))} />
+      <button class="quiet" onClick=${close}>Close</button></header>
     <ul id="found" role="listbox" aria-label="Found">
       ${shown.map((each, index) => html`<li id=${`found-${index}`} role="option" aria-selected=${index === at} onMouseMove=${() => setAt(index)} onClick=${() => open(each)}><span>${each.text}</span><small>${each.kind}</small></li>`)}
-      ${shown.length ? null : html`<li class="muted" role="option" aria-selected="false">Nothing is called that</li>`}
     </ul>
   </dialog>`;
 }

@@ -264,6 +264,23 @@ def test_the_palette_finds_a_page_by_keys(tab):
     expect(page.locator("h1")).to_contain_text("Containers")
 
 
+def test_the_palette_finds_a_tab_and_the_manual_and_is_closed_on_a_phone(tab):
+    one = tab(viewport={"width": 390, "height": 800})
+    page = one.open("/queue")
+    page.get_by_role("button", name="Search or jump").click()
+    page.get_by_role("button", name="Close").click()
+    expect(page.locator("dialog")).to_have_count(0)
+    page.keyboard.press("Control+k")
+    page.get_by_role("combobox").fill("settings")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("tab", selected=True)).to_have_text("Settings")
+    page.keyboard.press("Control+k")
+    page.get_by_role("combobox", name="Search").fill("How do I submit a job?")
+    with one.context.expect_page() as opened:
+        page.keyboard.press("Enter")
+    expect(opened.value.locator(".hits a").first).to_be_visible()
+
+
 def test_the_palette_finds_a_stopped_workspace_by_its_name(tab, host):
     ask = host.client().request
     wanted = {"name": "thesis", "image_id": ask("GET", "/api/v1/images")["items"][0]["id"]}
