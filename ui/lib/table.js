@@ -1,5 +1,5 @@
 // Tables: sorted by their headers, filtered by words, drawn only where they are seen.
-import { html, signal, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { html, signal, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { query, setQuery } from "./router.js";
 import { ofOwner, OwnerFilter } from "./owners.js";
 import { Empty, Loaded } from "./page.js";
@@ -8,10 +8,13 @@ const ROW_PX = 41;
 /** So many rows are seen at once: nobody filters them. */
 const FEW = 10;
 const MARGIN = 20;
+const STACKED_AT_ONCE = 200;
 
 const NARROW = matchMedia("(max-width: 760px)");
 const isNarrow = signal(NARROW.matches);
 NARROW.addEventListener("change", () => (isNarrow.value = NARROW.matches));
+const windowWidth = signal(innerWidth);
+addEventListener("resize", () => (windowWidth.value = innerWidth));
 
 /**
  * @template T
@@ -62,23 +65,48 @@ export function Table({ rows, columns, name, id = (row) => row.id, search = "", 
     return [...left].sort((a, b) => lacks(a) - lacks(b) || (value(a) < value(b) ? -sign : value(a) > value(b) ? sign : 0));
   }, [rows, search, by, direction]);
   const body = useRef(/** @type {HTMLElement | null} */ (null));
-  const isStacked = columns.some((each) => each.below);
+  const frame = useRef(/** @type {HTMLElement | null} */ (null));
+  const fit = useFit(frame, columns, shown);
   const seen = useWindow(body, shown.length, rowPx);
+  const [stackedMax, setStackedMax] = useState(STACKED_AT_ONCE);
   // Stacked rows differ in height, so their positions cannot be computed.
-  const [first, last] = isStacked && isNarrow.value ? [0, shown.length] : seen;
+  const [first, last] = fit === "stacked" ? [0, Math.min(shown.length, stackedMax)] : seen;
   /** @param {string} column */
   const sort = (column) => setQuery({ [`${name}.sort`]: by !== column ? `${column}:up` : direction === "up" ? `${column}:down` : null });
   if (!shown.length) return html`<${Empty} title="Nothing fits this filter" />`;
-  return html`<div class="table-frame" tabindex="0" role="region" aria-label=${name}><table class=${isStacked ? "stacked" : ""} aria-rowcount=${shown.length + 1}>
+  return html`<div ref=${frame} class="table-frame" tabindex="0" role="region" aria-label=${name}><table class=${fit} aria-rowcount=${shown.length + 1}>
     <thead><tr>${columns.map((each) => html`<th class=${cell(each)} aria-sort=${!each.by || each.name !== by ? null : direction === "up" ? "ascending" : "descending"}>
       ${each.silent ? html`<span class="unseen">${each.name}</span>` : each.by ? html`<button onClick=${() => sort(each.name)}>${each.name}${each.name === by ? (direction === "up" ? " ↑" : " ↓") : ""}</button>` : each.name}
     </th>`)}</tr></thead>
     <tbody ref=${body}>
       ${first ? html`<tr aria-hidden="true" style=${{ height: `${first * rowPx}px` }}></tr>` : null}
       ${shown.slice(first, last).map((row, at) => html`<tr key=${id(row)} aria-rowindex=${first + at + 2}>${cellsOf(row, columns)}</tr>`)}
-      ${last < shown.length ? html`<tr aria-hidden="true" style=${{ height: `${(shown.length - last) * rowPx}px` }}></tr>` : null}
+      ${last < shown.length && fit !== "stacked" ? html`<tr aria-hidden="true" style=${{ height: `${(shown.length - last) * rowPx}px` }}></tr>` : null}
     </tbody>
-  </table></div>`;
+  </table></div>
+  ${last < shown.length && fit === "stacked" && html`<p><button onClick=${() => setStackedMax(last + STACKED_AT_ONCE)}>Show more rows</button></p>`}`;
+}
+
+/**
+ * Return how a table is laid out, so that no button lies beyond its edge, however long its names are. One that is too wide
+ * first cuts its texts ("tight"), and then gives each row several lines ("stacked"). A table of figures scrolls sideways instead.
+ * @param {{current: HTMLElement | null}} frame @param {Pick<Column<never>, "below" | "silent">[]} columns @param {unknown[]} rows
+ */
+function useFit(frame, columns, rows) {
+  const [fitted, setFitted] = useState({ width: 0, step: 0 });
+  const hasBelow = columns.some((each) => each.below);
+  const steps = hasBelow && isNarrow.value ? ["stacked"] : ["", "tight", ...(hasBelow || columns.some((each) => each.silent) ? ["stacked"] : [])];
+  const step = fitted.width === windowWidth.value ? Math.min(fitted.step, steps.length - 1) : 0;
+  useLayoutEffect(() => {
+    const place = frame.current;
+    if (!place || step === steps.length - 1) return;
+    const look = () => place.scrollWidth > place.clientWidth + 1 && setFitted({ width: windowWidth.peek(), step: step + 1 });
+    // Cells that load their own data grow later.
+    const watch = new ResizeObserver(look);
+    watch.observe(/** @type {Element} */ (place.firstElementChild));
+    return () => watch.disconnect();
+  }, [step, steps.length, windowWidth.value, rows.length > 0]);
+  return steps[step];
 }
 
 /** What was drawn for a row. @type {WeakMap<object, {columns: Column<any>[], cells: any[]}>} */
@@ -92,7 +120,7 @@ function cellsOf(row, columns) {
 }
 
 /** @param {Column<any>} column */
-const cell = (column) => `${column.right ? "right" : ""} ${column.grow ? "grow" : ""} ${column.wide ? "wide" : ""} ${column.below ? "below" : ""}`;
+const cell = (column) => `${column.right ? "right" : ""} ${column.grow ? "grow" : ""} ${column.wide ? "wide" : ""} ${column.below || column.name === "Actions" ? "below" : ""}`;
 
 /** Which rows can be seen, with some around them. @param {{current: HTMLElement | null}} body @param {number} count @param {number} rowPx */
 function useWindow(body, count, rowPx) {

@@ -15,8 +15,8 @@ const what = (each) => each.text || each.action;
 const whose = (each) => (each.owner && ![each.user, each.target].includes(each.owner) ? ` (of ${each.owner})` : "");
 
 const COLUMNS = [
-  { name: "By", wide: true, by: (/** @type {any} */ each) => each.actor, of: (/** @type {any} */ each) => each.actor + (each.issuer ? `, issued by ${each.issuer}` : "") },
-  { name: "What", by: what, of: (/** @type {any} */ each) => html`<span class="clipped" title=${what(each)}>${what(each)}</span>` },
+  { name: "By", by: (/** @type {any} */ each) => each.actor, of: (/** @type {any} */ each) => each.actor + (each.issuer ? `, issued by ${each.issuer}` : "") },
+  { name: "What", below: true, by: what, of: (/** @type {any} */ each) => html`<span class="clipped" title=${what(each)}>${what(each)}</span>` },
   { name: "On", wide: true, grow: true, by: (/** @type {any} */ each) => each.target, of: (/** @type {any} */ each) => html`<span title=${each.request}>${each.target ? linked(each.target) : "–"}${whose(each)}</span>` },
   { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => (each.outcome === "done" ? html`<span class="state calm">✓ done</span>` : html`<span class="state bad">✕ ${each.outcome}</span>`) },
   { name: "When", right: true, by: (/** @type {any} */ each) => each.at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },

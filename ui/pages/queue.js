@@ -45,7 +45,7 @@ export const JOBS = [
   { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), `${gpusOf(job)}; ${coresOf(job)}`) : coresOf(job)) },
   { name: "Why", below: true, grow: true, of: why },
   { name: "Time", wide: true, right: true, by: (/** @type {any} */ job) => job.run_s ?? 0, of: time },
-  { name: "Actions", wide: true, silent: true, right: true, of: (/** @type {any} */ job) => html`<div class="buttons"><${JobActions} job=${job} /></div>` },
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ job) => html`<div class="buttons"><${JobActions} job=${job} /></div>` },
 ];
 
 export default function Queue() {
