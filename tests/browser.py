@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from importlib.resources import files
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,14 @@ def open_browser(wrapper: Path | None = None, flags: Sequence[str] = ()) -> Iter
             yield made
         finally:
             made.close()
+
+
+def browser_of(host: DaemonProcess, directory: Path) -> AbstractContextManager[Browser]:
+    """Chromium in the network of a host."""
+    program = directory / "chromium"
+    program.write_text(f'#!/bin/sh\nexec {" ".join(host.prefix)} {chromium()} "$@"\n')
+    program.chmod(0o755)
+    return open_browser(program)
 
 
 class Tab:

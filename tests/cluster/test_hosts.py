@@ -22,7 +22,7 @@ from playwright.sync_api import expect
 import hostd
 from hostd.functions.adoption import CLAIM_S
 from hostd.sdk.client import Client
-from tests.browser import Tab, act, chromium, open_browser
+from tests.browser import Tab, act, browser_of
 from tests.bundle import bundle_of
 from tests.cluster import jobs
 from tests.cluster.lab import make_environment, wait_for
@@ -451,14 +451,6 @@ def test_serve_outlives_the_leader_and_brings_changes_to_the_next(lab, tmp_path)
         file.write_text(SERVED % "second")
         wait_for("the change", lambda: shows(b"second"))
     wait_for("the host is back", lambda: lab.is_whole(asked))
-
-
-def browser_of(host, directory):
-    """Chromium in the network of a host."""
-    program = directory / "chromium"
-    program.write_text(f'#!/bin/sh\nexec {" ".join(host.prefix)} {chromium()} "$@"\n')
-    program.chmod(0o755)
-    return open_browser(program)
 
 
 WAITS = """

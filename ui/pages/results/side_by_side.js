@@ -41,7 +41,7 @@ export const SideBySide = ({ table }) => html`<table class="attempts side-by-sid
   <caption>Side by side. What differs is bold.</caption>
   <thead><tr>
     <th scope="col">Run</th>
-    ${table.items.map((run) => html`<th scope="col"><a href=${`/jobs/${run.id}`}>${run.name}</a></th>`)}
+    ${table.items.map((e) => html`<th scope="col"><a href=${`/jobs/${e.id}`}>${e.name}</a></th>`)}
   </tr></thead>
   <tbody>${linesOf(table).map(drawLine)}</tbody>
 </table>`;
