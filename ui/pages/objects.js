@@ -20,7 +20,7 @@ export default function Objects() {
     { ...SHARING, wide: true },
     { name: "Environment", wide: true, by: (/** @type {any} */ each) => each.environment, of: (/** @type {any} */ each) => each.environment },
     { name: "Holds", right: true, of: (/** @type {any} */ each) => html`<${Count} kind=${kind} id=${each.id} />` },
-    { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
+    { name: "Made", wide: true, right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Sharing} kind=${kind} of=${each} /><${Action} text="Delete" danger disabled=${lacks(each, "own")} method="DELETE" path=${`/objects/${each.id}`} what=${`Delete ${whose(each.owner, `${kind} ${each.name || each.id}`)}?`} typed=${each.name} done="It is deleted"
       consequence="All it holds is lost." command=${`hostctl ${kind} delete ${typedName(each)}`} />` },
   ];

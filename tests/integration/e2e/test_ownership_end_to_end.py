@@ -184,6 +184,16 @@ def test_every_route_that_changes_or_enters_her_work_refuses_another_user(people
         assert people.bob.ask("GET", path)["state"] == "running"
 
 
+def test_what_a_drain_or_a_removal_would_end_is_not_told_to_another_user(daemon, people, hers):
+    [host] = people.bob.ask("GET", "/hosts")["items"]
+    drain, removal = f"/hosts/{host['id']}/drain-effects", "/users/ada/removal-effects"
+    for person, path in ((people.bob, drain), (people.bob, removal), (people.olga, removal)):
+        with pytest.raises(PermissionDeniedError):
+            person.ask("GET", path)
+    assert people.olga.ask("GET", drain)
+    assert daemon.client().request("GET", f"/api/v1{removal}")
+
+
 def test_owner_and_operator_may_and_so_may_everybody_when_all_is_shared(daemon, people, hers):
     def change(person, priority):
         person.ask("PUT", f"/apps/{hers.app}/tags", {"tags": {}})

@@ -68,7 +68,8 @@ def addresses(host, tmp_path_factory):
     script = "for n in 1 2; do echo epoch $n val_loss 0.$n{learning_rate} val_acc 0.{seed}$n; done"
     each = ("--each", "learning_rate=1,2", "--each", "seed=1,2", "--each", f"model={NAME}")
     words = ("--no-files", "--wait", "--cpu=0.05", "--name", f"{NAME[:-1]}2", *each)
-    sweep = host.hostctl("submit", *words, f"{script} # {{model}}", check=True).stdout.split()[0]
+    host.hostctl("submit", *words, f"{script} # {{model}}", check=True)
+    sweep = things.ask("GET", f"/jobs/{NAME[:-1]}2")["id"]
     return found | {
         "queue": "/queue?all=1",
         "waiting-job": waiting,
