@@ -164,7 +164,7 @@ lint: $(READY) $(ACTIONLINT) ## Style, import ladder, shell scripts, the workflo
 	$(VENV)/bin/shellcheck $(SHELL_FILES)
 	$(ACTIONLINT) -shellcheck $(VENV)/bin/shellcheck .github/workflows/*.yml
 
-lint-ui: $(TEST_READY) ## ESLint and the TypeScript compiler on the web UI
+lint-ui: $(TEST_READY) ## Prettier, ESLint and the TypeScript compiler on the web UI
 	$(PYTHON) -m scripts.ui_types
 	sh scripts/ui_checks/run.sh
 

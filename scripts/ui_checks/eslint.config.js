@@ -1,33 +1,44 @@
-// ESLint's recommended rules for the web UI. Paths are relative to the repository's root, where run.sh starts it.
+// ESLint's rules for the web UI. Paths are relative to the repository's root, where run.sh starts it.
+import { readFileSync } from "node:fs";
 import js from "@eslint/js";
 import globals from "globals";
 
-// Unchecked files, each by its name: a new file beside them is checked.
-const UNCHECKED = [
-  "ui/app.js", "ui/lib/action.js", "ui/lib/api.js", "ui/lib/chart.js", "ui/lib/files.js", "ui/lib/fmt.js", "ui/lib/icons.js",
-  "ui/lib/inputs.js", "ui/lib/jobs.js", "ui/lib/live.js", "ui/lib/logview.js", "ui/lib/overlap.js", "ui/lib/owners.js", "ui/lib/page.js",
-  "ui/lib/palette.js", "ui/lib/problems.js", "ui/lib/router.js", "ui/lib/session.js", "ui/lib/strip.js",
-  "ui/lib/table.js", "ui/lib/terminal.js", "ui/lib/timeline.js", "ui/lib/toast.js", "ui/lib/top.js", "ui/lib/tryit.js",
-  "ui/lib/waterfall.js", "ui/pages/admin.js", "ui/pages/app.js", "ui/pages/apps.js", "ui/pages/build.js", "ui/pages/builds.js",
-  "ui/pages/call.js", "ui/pages/calls.js", "ui/pages/cloud.js", "ui/pages/container.js", "ui/pages/containers.js", "ui/pages/endpoints.js",
-  "ui/pages/events.js", "ui/pages/function.js", "ui/pages/gpus.js", "ui/pages/host.js", "ui/pages/hosts.js", "ui/pages/image.js",
-  "ui/pages/images.js", "ui/pages/instance.js", "ui/pages/job.js", "ui/pages/login.js", "ui/pages/objects.js", "ui/pages/overlap.js",
-  "ui/pages/overview.js", "ui/pages/queue.js", "ui/pages/sandbox.js", "ui/pages/sandboxes.js", "ui/pages/schedules.js",
-  "ui/pages/secrets.js", "ui/pages/usage.js", "ui/pages/volume.js", "ui/pages/volumes.js",
-];
+const unchecked = readFileSync("ui/.prettierignore", "utf8")
+  .split("\n")
+  .filter((line) => line && !line.startsWith("#"))
+  .map((line) => `ui/${line.replace(/^\//, "")}`);
+
+/** The types of a JSDoc comment are what stands in braces after a tag. */
+const TYPES = /@\w+\s+\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*\}/g;
+
+const noAny = {
+  create: (context) => ({
+    Program() {
+      for (const comment of context.sourceCode.getAllComments()) {
+        if (!comment.value.match(TYPES)?.some((type) => /\bany\b/.test(type))) continue;
+        const message = "Use a generated type such as api.JobInfo, or unknown, in place of any.";
+        context.report({ loc: comment.loc, message });
+      }
+    },
+  }),
+};
 
 export default [
-  { ignores: ["ui/vendor/", ...UNCHECKED] },
+  { ignores: unchecked },
   js.configs.recommended,
   {
     languageOptions: { globals: globals.browser },
+    plugins: { hostd: { rules: { "no-any": noAny } } },
     rules: {
       eqeqeq: ["error", "smart"],
-      "no-restricted-properties": ["error", { property: "innerHTML", message: "Users' text must stay text." }],
+      "hostd/no-any": "error",
+      // Prettier breaks neither comments nor templates. long-lines.json counts the older long
+      // lines of each file, so that no file gets more of them.
+      "max-len": ["error", 100],
+      "no-restricted-properties": [
+        "error",
+        { property: "innerHTML", message: "Users' text must stay text." },
+      ],
     },
-  },
-  {
-    files: ["ui/pages/*/*.js", "ui/pages/welcome.js", "ui/lib/{access,attachments,drivers,form,my_work,navigation,new_job,sharing}.js"],
-    rules: { "max-len": ["error", 100] },
   },
 ];

@@ -44,7 +44,7 @@ export function useAccess(id) {
  * @param {api.JobDetails} job
  */
 export const notOpen = (job) =>
-  (job.is_shared_by_name ? "" : lacks(job, "read") || refusal("user"));
+  job.is_shared_by_name ? "" : lacks(job, "read") || refusal("user");
 
 const KNOWN_BY_NAME = ["volume", "dict", "queue", "secret"];
 
@@ -70,8 +70,10 @@ export function Private({ of, what = of.kind }) {
   const command = id && sharingCommand(kind, "share", { ...of, id }, words, owner);
   const it = what === kind ? "it" : `its ${kind}`;
   return html`<p class="private" role="note">
-    This ${what} is private${command
-      ? html`, and ${owner} can share ${it} with you: <code>${command}</code>`
-      : ` to ${owner} and operators.`}
+    This ${what} is private${
+      command
+        ? html`, and ${owner} can share ${it} with you: <code>${command}</code>`
+        : ` to ${owner} and operators.`
+    }
   </p>`;
 }

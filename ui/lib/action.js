@@ -83,7 +83,11 @@ const valueOf = (given, form) => (given instanceof Function ? given(form) : give
 const basisOf = ({ text, what, method, path, fields, seen }) =>
   JSON.stringify([text, what, method, path, fields, seen]);
 
-/** Tell a button's dialog how things are now. @param {object} button @param {ActionProps} [props] */
+/**
+ * Tell a button's dialog how things are now.
+ * @param {object} button
+ * @param {ActionProps} [props]
+ */
 function update(button, props) {
   const open = question.peek();
   if (open?.button !== button) return;
@@ -120,7 +124,8 @@ export function Action(props) {
   }
 
   const obstacle = obstacleOf(props);
-  // A request such as a workspace's start lasts, and meanwhile the button may come to open a dialog.
+  // A request such as a workspace's start lasts, and meanwhile the button may come to open a
+  // dialog.
   const isOff = !!obstacle || (isBusy && !props.what);
   return html`<button data-once class=${props.danger ? "danger" : ""} disabled=${isOff}
     title=${obstacle} onClick=${click}>${props.text}</button>`;
@@ -238,8 +243,11 @@ function Dialog({ open }) {
       ${props.effects && html`<${Effects} path=${props.effects} />`}
       <fieldset class="fields" disabled=${stage !== "editing"}>
         <${FormContext.Provider} value=${form}>${valueOf(props.children, form)}<//>
-        ${props.typed && html`<label>Type <strong>${props.typed}</strong> to confirm
-          <input value=${typed} onInput=${onTyped} autofocus /></label>`}
+        ${
+          props.typed &&
+          html`<label>Type <strong>${props.typed}</strong> to confirm
+          <input value=${typed} onInput=${onTyped} autofocus /></label>`
+        }
       </fieldset>
       ${command && html`<p class="muted">On a command line: <code>${command}</code></p>`}
       ${!fieldOfError(form) && html`<${Refused} error=${form.error} text=${errorInWords(form)} />`}

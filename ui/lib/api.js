@@ -1,4 +1,5 @@
-// Requests to the API of this host. Errors are problem documents (RFC 9457), with a code and a hint.
+// Requests to the API of this host. Errors are problem documents (RFC 9457), with a code and a
+// hint.
 import { signal } from "../vendor/preact.js";
 import { toast } from "./toast.js";
 
@@ -85,7 +86,11 @@ export async function request(method, path, body, { timeoutMs, headers, keepsNum
     text = response.ok ? await response.text() : "";
   } catch (error) {
     if (!(error instanceof DOMException && error.name === "TimeoutError")) throw noAnswer();
-    throw new APIError({ code: "timed_out", detail: "the host has not answered in time", status: 0 });
+    throw new APIError({
+      code: "timed_out",
+      detail: "the host has not answered in time",
+      status: 0,
+    });
   }
   noteIfStale(response);
   if (!response.ok) throw new APIError(await problemOf(response));
@@ -94,7 +99,8 @@ export async function request(method, path, body, { timeoutMs, headers, keepsNum
 }
 
 /**
- * Parse JSON so that `JSON.stringify` writes each number as it was spelled. JavaScript's own numbers
+ * Parse JSON so that `JSON.stringify` writes each number as it was spelled. JavaScript's own
+ * numbers
  * would turn 1.0 into 1, and round large integers.
  * @param {string} text
  */

@@ -1,6 +1,14 @@
 // Sends the content of files to the lab's store. A large file goes on where a broken connection
 // has left it, and no file is ever held in memory as a whole.
-import { APIError, asAPIError, isOutcomeUnknown, noAnswer, pause, problemOf, request } from "./api.js";
+import {
+  APIError,
+  asAPIError,
+  isOutcomeUnknown,
+  noAnswer,
+  pause,
+  problemOf,
+  request,
+} from "./api.js";
 
 const SLICE_BYTES = 4 * 2 ** 20;
 /** Files up to this size go in groups, because each request costs the host a sync of its disk. */
@@ -64,7 +72,8 @@ export async function patiently(step, { signal, onBreak }) {
       signal.throwIfAborted();
       const { code, status } = asAPIError(error);
       // A proxy's refusal of a large body has no problem document, and would be repeated for ever.
-      if (!isOutcomeUnknown(asAPIError(error)) || (code === "unexpected" && status < 500)) throw error;
+      if (!isOutcomeUnknown(asAPIError(error)) || (code === "unexpected" && status < 500))
+        throw error;
       onBreak(true);
       await pause(AGAIN_MS);
     }
@@ -136,12 +145,15 @@ async function sendOnce(group, signal, tell) {
   return send("POST", "/blobs", new Blob(parts), signal, (bytes) => tell(Math.min(bytes, size)));
 }
 
-/** Send what the store lacks of these files. @param {Map<File, string>} digests @param {Watcher} watcher */
+/**
+ * Send what the store lacks of these files.
+ * @param {Map<File, string>} digests
+ * @param {Watcher} watcher
+ */
 export async function sendContents(digests, watcher) {
   const all = [...digests].map(([file, digest]) => ({ file, digest }));
   const byDigest = new Map(all.map((each) => [each.digest, each]));
-  const ask = () =>
-    request("POST", "/blobs/missing", { digests: [...byDigest.keys()] });
+  const ask = () => request("POST", "/blobs/missing", { digests: [...byDigest.keys()] });
   /** @type {api.MissingReply} */
   const { missing } = await patiently(ask, watcher);
   const wanted = missing.flatMap((digest) => byDigest.get(digest) ?? []);

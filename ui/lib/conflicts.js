@@ -9,8 +9,13 @@ import { Table } from "./table.js";
 
 /** @type {Record<string, string>} */
 const CAUSES = {
-  collided: "changed first by", not_deleted: "not deleted, because it was changed first by", undecided: "still being tried, but changed first by",
-  replaced: "replaced by", deleted: "deleted by", late: "written too late to count", over_quota: "over the quota",
+  collided: "changed first by",
+  not_deleted: "not deleted, because it was changed first by",
+  undecided: "still being tried, but changed first by",
+  replaced: "replaced by",
+  deleted: "deleted by",
+  late: "written too late to count",
+  over_quota: "over the quota",
 };
 const COMMAND = /(hostctl volume conflicts [\w./@-]*[\w-](?: --get DIR)?)/;
 
@@ -37,28 +42,62 @@ export function Warnings({ of }) {
   });
 }
 
-/** @param {any} who */
+/** @param {api.VolumeAuthor} who */
 function author({ owner, title, work_id }) {
   const text = `${owner ? `${owner}'s ` : ""}${title || "another writer"}`;
   return work_id.startsWith("fc-") ? html`<a href=${`/jobs/${work_id}`}>${text}</a>` : text;
 }
 
-/** Lists the kept copies. @param {{volume: api.ObjectInfo, shown: any}} props */
+/**
+ * Lists the kept copies.
+ * @param {{volume: api.ObjectInfo, shown: import("./live.js").Shown}} props
+ */
 export function Conflicts({ volume, shown }) {
   const [id, name] = [volume.id, typedName(volume)];
-  const file = (/** @type {any} */ each) => each.kind === "not_deleted" ? each.path : html`<a href=${`/api/v1/volumes/${id}/content?conflict=${each.id}&path=${encodeURIComponent(each.path)}`}
+  const file = (/** @type {api.VolumeConflict} */ each) =>
+    each.kind === "not_deleted"
+      ? each.path
+      : html`<a href=${`/api/v1/volumes/${id}/content?conflict=${each.id}&path=${encodeURIComponent(each.path)}`}
     download=${each.path.split("/").at(-1)} title=${`Download the lost copy of ${each.path}`}>${each.path}</a>`;
+  /** @type {import("./table.js").Column<api.VolumeConflict>[]} */
   const columns = [
-    { name: "Lost copy", grow: true, by: (/** @type {any} */ each) => each.path, of: (/** @type {any} */ each) => (each.path ? file(each) : `${digits(each.files)} more files, which hostctl fetches`) },
-    { name: "Size", right: true, by: (/** @type {any} */ each) => each.size_bytes, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
-    { name: "Written by", of: (/** @type {any} */ each) => author(each.written_by) },
-    { name: "What happened", wide: true, of: (/** @type {any} */ each) => html`${CAUSES[each.kind]} ${["over_quota", "late"].includes(each.kind) ? "" : author(each.lost_to)}` },
-    { name: "When", wide: true, right: true, of: (/** @type {any} */ each) => moment(each.at_us).slice(0, 16) },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Discard" danger method="DELETE" path=${`/volumes/${id}/conflicts/${each.id}`} disabled=${lacks(volume, "own") && notYours(each.written_by.owner || volume.owner)}
-      what=${`Discard the lost copy of ${each.path || "these files"}?`} consequence="It cannot be fetched afterwards." done="The copy is discarded" command=${`hostctl volume conflicts ${name} ${each.id} --discard`} />` },
+    {
+      name: "Lost copy",
+      grow: true,
+      by: (each) => each.path,
+      of: (each) =>
+        each.path ? file(each) : `${digits(each.files)} more files, which hostctl fetches`,
+    },
+    {
+      name: "Size",
+      right: true,
+      by: (each) => each.size_bytes,
+      of: (each) => bytes(each.size_bytes),
+    },
+    { name: "Written by", of: (each) => author(each.written_by) },
+    {
+      name: "What happened",
+      wide: true,
+      of: (each) =>
+        html`${CAUSES[each.kind]} ${["over_quota", "late"].includes(each.kind) ? "" : author(each.lost_to)}`,
+    },
+    { name: "When", wide: true, right: true, of: (each) => moment(each.at_us).slice(0, 16) },
+    {
+      name: "Actions",
+      silent: true,
+      right: true,
+      of: (
+        each,
+      ) => html`<${Action} text="Discard" danger method="DELETE" path=${`/volumes/${id}/conflicts/${each.id}`} disabled=${lacks(volume, "own") && notYours(each.written_by.owner || volume.owner)}
+      what=${`Discard the lost copy of ${each.path || "these files"}?`} consequence="It cannot be fetched afterwards." done="The copy is discarded" command=${`hostctl volume conflicts ${name} ${each.id} --discard`} />`,
+    },
   ];
-  return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`
+  return html`<${Loaded} of=${shown}>${(
+    /** @type {api.Page<api.VolumeConflict> & {next_cursor?: string}} */ data,
+  ) =>
+    data.items.length
+      ? html`
     ${data.next_cursor ? html`<p class="muted">These are the newest ${digits(data.items.length)}. hostctl lists all of them.</p>` : null}
-    <${Table} rows=${data.items} columns=${columns} name="conflicts" id=${(/** @type {any} */ each) => String(each.id)} />`
-    : html`<${Empty} title="No conflicts" command=${`hostctl volume conflicts ${name}`}>When two writers change a file without seeing each other's changes, the first commit wins, and the other copy is kept here.<//>`)}<//>`;
+    <${Table} rows=${data.items} columns=${columns} name="conflicts" id=${(/** @type {api.VolumeConflict} */ each) => String(each.id)} />`
+      : html`<${Empty} title="No conflicts" command=${`hostctl volume conflicts ${name}`}>When two writers change a file without seeing each other's changes, the first commit wins, and the other copy is kept here.<//>`}<//>`;
 }

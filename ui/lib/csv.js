@@ -8,7 +8,10 @@ const SAMPLE = 20;
  * @param {string} text @param {string} mark @param {number} most
  */
 function rowsOf(text, mark, most) {
-  const cell = new RegExp(`(?: *"((?:[^"]|"")*)(?:" *|$)|([^${mark}\\r\\n]*))(${mark}|\\r\\n?|\\n|$)`, "y");
+  const cell = new RegExp(
+    `(?: *"((?:[^"]|"")*)(?:" *|$)|([^${mark}\\r\\n]*))(${mark}|\\r\\n?|\\n|$)`,
+    "y",
+  );
   const rows = [];
   let row = [];
   while (rows.length < most) {
@@ -23,7 +26,8 @@ function rowsOf(text, mark, most) {
 }
 
 /**
- * Returns the first rows of a file, split by the mark that gives most of them as many cells as the first has.
+ * Returns the first rows of a file, split by the mark that gives most of them as many cells as the
+ * first has.
  * Spreadsheets write ; where the comma is the decimal mark, so ; wins a tie.
  * @param {string} text @param {string[]} marks in the order of preference @param {number} most
  */
@@ -34,5 +38,9 @@ export function tableOf(text, marks, most) {
     const [first = [], ...others] = rowsOf(text, mark, SAMPLE);
     return first.length > 1 ? 1 + others.filter((row) => row.length === first.length).length : 0;
   };
-  return rowsOf(text, marks.reduce((best, mark) => (score(mark) > score(best) ? mark : best)), most);
+  return rowsOf(
+    text,
+    marks.reduce((best, mark) => (score(mark) > score(best) ? mark : best)),
+    most,
+  );
 }

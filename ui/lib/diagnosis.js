@@ -21,13 +21,17 @@ export function Diagnosis({ job }) {
     ${lines.filter((line) => !SHOWN_ELSEWHERE.test(line)).map((line) => html`<li>${line}</li>`)}
   </ul>`;
   return html`<${Loaded} of=${shown}>${draw}<//>
-    ${refused
-      ? html`<p class="muted">Reading its Python stacks: ${refused}.</p>`
-      : running
-          .slice(0, CONTAINERS_SHOWN)
-          .map((each) => html`<${Stacks} key=${each.container_id} attempt=${each} />`)}
-    ${running.length > CONTAINERS_SHOWN &&
-    html`<p class="muted">The page of each task has its stacks.</p>`}`;
+    ${
+      refused
+        ? html`<p class="muted">Reading its Python stacks: ${refused}.</p>`
+        : running
+            .slice(0, CONTAINERS_SHOWN)
+            .map((each) => html`<${Stacks} key=${each.container_id} attempt=${each} />`)
+    }
+    ${
+      running.length > CONTAINERS_SHOWN &&
+      html`<p class="muted">The page of each task has its stacks.</p>`
+    }`;
 }
 
 /** @param {{attempt: api.JobAttemptInfo}} props */

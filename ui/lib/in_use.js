@@ -1,5 +1,7 @@
-// Tells the host when a person works in this tab of a workspace, so that the workspace does not stop as idle.
-// The host adds this file to the pages of JupyterLab and VS Code. A tab that is merely open reports nothing.
+// Tells the host when a person works in this tab of a workspace, so that the workspace does not
+// stop as idle.
+// The host adds this file to the pages of JupyterLab and VS Code. A tab that is merely open reports
+// nothing.
 import "./gpu_wait.js";
 
 const REPORT_EVERY_MS = 5_000;
@@ -12,4 +14,5 @@ function report(event) {
   fetch("/api/v1/in-use", { method: "POST" }).catch(() => {});
 }
 
-for (const name of ["keydown", "pointerdown", "wheel"]) addEventListener(name, report, { capture: true, passive: true });
+for (const name of ["keydown", "pointerdown", "wheel"])
+  addEventListener(name, report, { capture: true, passive: true });

@@ -13,7 +13,10 @@ import { SizeField, sizeOptions, sizesOf } from "./size_fields.js";
 /** @param {number} value */
 const short = (value) => String(Number(value.toPrecision(6)));
 
-/** Return a command as it was typed, without the shell that hostd has added. @param {string[]} words */
+/**
+ * Return a command as it was typed, without the shell that hostd has added.
+ * @param {string[]} words
+ */
 function lineOf(words) {
   const shell = words.slice(0, -1).join(" ");
   const isLine = shell === "sh -c" || shell === "sh -o pipefail -c";
@@ -44,7 +47,11 @@ const changesGpus = ({ changed }) => changed.includes("gpus") || changed.include
 /** @param {Form} form */
 const changedCounts = ({ changed }) => ["nodes", "retries"].filter((e) => changed.includes(e));
 
-/** Return the JobUpdate for the fields that were changed. @param {api.JobDetails} job @param {Form} form */
+/**
+ * Return the JobUpdate for the fields that were changed.
+ * @param {api.JobDetails} job
+ * @param {Form} form
+ */
 async function updateOf(job, form) {
   const { values, changed } = form;
   /** @type {Record<string, unknown>} */
@@ -63,7 +70,11 @@ async function updateOf(job, form) {
   return update;
 }
 
-/** Return the hostctl command that makes the same change. @param {api.JobDetails} job @param {Form} form */
+/**
+ * Return the hostctl command that makes the same change.
+ * @param {api.JobDetails} job
+ * @param {Form} form
+ */
 function commandOf(job, form) {
   const { values, changed } = form;
   const words = ["hostctl", "job", job.ended_at_us ? "rerun" : "update", job.id];
@@ -116,8 +127,11 @@ export function ChangeJob({ job }) {
       <${SizeField} name="hours" required />
       <${Field} name="retries" label="Retries" min="0" max="100" ...${whole} />
     </div>
-    ${hasCode && html`<${Field} name="env" label="Variables to set" class="mono" rows="1"
-      placeholder="NAME=VALUE" />`}
+    ${
+      hasCode &&
+      html`<${Field} name="env" label="Variables to set" class="mono" rows="1"
+      placeholder="NAME=VALUE" />`
+    }
   <//>`;
 }
 

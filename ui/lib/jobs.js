@@ -33,7 +33,10 @@ export const pageOfCall = (call) =>
 export const useJobPage = (id) =>
   useEffect(() => void (id && go(`/jobs/${id}`, { replace: true })), [id]);
 
-/** Return its state for people: one that runs and does nothing is stalled. @param {api.JobInfo} job */
+/**
+ * Return its state for people: one that runs and does nothing is stalled.
+ * @param {api.JobInfo} job
+ */
 export function stateOfJob(job) {
   if (job.stalled_s) return "stalled";
   return job.schedule && !job.ended_at_us ? "scheduled" : job.state;

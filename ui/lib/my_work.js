@@ -37,14 +37,25 @@ export function MyWork() {
       <//>`;
     }
     return html`
-      ${workspaces.length > 0 && html`<h2>Workspaces</h2>
-        <${Table} rows=${workspaces} columns=${WORKSPACES} name="workspaces" />`}
-      ${items.length > 0 && html`<h2>Jobs</h2>
-        <div class="queue"><${ScoredJobs} rows=${items} columns=${OWN_JOBS} name="mine" /></div>`}
-      ${total > items.length &&
-      html`<p><a href="/queue?mine=1&all=1">All my ${count(total, "job")}</a></p>`}
-      ${others.length > 0 && html`<h2>Other work</h2>
-        <${Table} rows=${others} columns=${OTHERS} name="others" />`}`;
+      ${
+        workspaces.length > 0 &&
+        html`<h2>Workspaces</h2>
+        <${Table} rows=${workspaces} columns=${WORKSPACES} name="workspaces" />`
+      }
+      ${
+        items.length > 0 &&
+        html`<h2>Jobs</h2>
+        <div class="queue"><${ScoredJobs} rows=${items} columns=${OWN_JOBS} name="mine" /></div>`
+      }
+      ${
+        total > items.length &&
+        html`<p><a href="/queue?mine=1&all=1">All my ${count(total, "job")}</a></p>`
+      }
+      ${
+        others.length > 0 &&
+        html`<h2>Other work</h2>
+        <${Table} rows=${others} columns=${OTHERS} name="others" />`
+      }`;
   };
   return html`<${Loaded} of=${jobs}>${draw}<//>`;
 }

@@ -38,8 +38,19 @@ const SECTIONS = [
       ["Dicts and queues", "/objects", "q"],
     ],
   },
-  { places: [["Hosts", "/hosts", "h"], ["GPUs", "/gpus", "u"], ["Cloud", "/cloud", "l"]] },
-  { places: [["Usage", "/usage", "r"], ["Events", "/events", "n"]] },
+  {
+    places: [
+      ["Hosts", "/hosts", "h"],
+      ["GPUs", "/gpus", "u"],
+      ["Cloud", "/cloud", "l"],
+    ],
+  },
+  {
+    places: [
+      ["Usage", "/usage", "r"],
+      ["Events", "/events", "n"],
+    ],
+  },
   { role: "operator", places: [["Admin", "/admin", "m"]] },
 ];
 
@@ -70,7 +81,10 @@ export const OTHER_PAGES = [
 
 /** The places of the pages that no menu lists. */
 const BELONGS_TO = new Map([
-  ["/jobs", "/queue"], ["/compare", "/queue"], ["/builds", "/images"], ["/welcome", "/"],
+  ["/jobs", "/queue"],
+  ["/compare", "/queue"],
+  ["/builds", "/images"],
+  ["/welcome", "/"],
 ]);
 const LOGO = new URL("../icon.svg", import.meta.url).href;
 
@@ -93,6 +107,9 @@ export function Navigation() {
       <a class="brand" href="/"><img src=${LOGO} alt="" width="22" height="22" /> hostd</a>
       ${SECTIONS.filter((section) => !refusal(section.role ?? "viewer")).map(entry)}
     </nav>
-    ${open && open.places.length > 1 &&
-    html`<nav class="section" aria-label="Pages">${open.places.map(link)}</nav>`}`;
+    ${
+      open &&
+      open.places.length > 1 &&
+      html`<nav class="section" aria-label="Pages">${open.places.map(link)}</nav>`
+    }`;
 }

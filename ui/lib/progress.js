@@ -24,9 +24,11 @@ export function Progress({ of }) {
   const percent = Math.floor((of.fraction ?? 0) * 100);
   return html`<p class="use whole">
     <span class="muted">Progress: </span>${text}
-    ${of.fraction != null &&
-    html`<span class="meter" role="progressbar" aria-label="Progress" aria-valuenow=${percent}>
+    ${
+      of.fraction != null &&
+      html`<span class="meter" role="progressbar" aria-label="Progress" aria-valuenow=${percent}>
       <span style=${{ width: `${percent}%` }} />
-    </span>`}
+    </span>`
+    }
   </p>`;
 }

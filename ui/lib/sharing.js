@@ -81,8 +81,11 @@ export function Sharing({ kind, of }) {
   const open = () => setOpen(true);
   return html`<button data-once disabled=${!!obstacle} title=${obstacle}
       onClick=${open}>Share</button>
-    ${isOpen && allows(of, "own") &&
-    html`<${Dialog} kind=${kind} of=${of} close=${() => setOpen(false)} />`}`;
+    ${
+      isOpen &&
+      allows(of, "own") &&
+      html`<${Dialog} kind=${kind} of=${of} close=${() => setOpen(false)} />`
+    }`;
 }
 
 /** Send changes, and keep what the last one has answered. @param {string} id */
@@ -118,7 +121,12 @@ function Dialog({ kind, of, close }) {
   const remove = (grantees) => ({
     type: "button",
     disabled: isBlocked,
-    title: sharingCommand(kind, "unshare", of, grantees.flatMap((each) => ["--with", each])),
+    title: sharingCommand(
+      kind,
+      "unshare",
+      of,
+      grantees.flatMap((each) => ["--with", each]),
+    ),
     onClick: () => send({ grantees, access: "none" }),
   });
   /** @param {Event} event */
@@ -127,9 +135,11 @@ function Dialog({ kind, of, close }) {
     send(change);
   };
   const list = () => html`<ul class="grants" aria-label="Shared with">
-    ${grants.map((grant) => html`<li key=${grant.grantee}><span>${grantText(grant)}</span>
+    ${grants.map(
+      (grant) => html`<li key=${grant.grantee}><span>${grantText(grant)}</span>
       <button aria-label=${`Remove ${partyOf(grant.grantee)}`} ...${remove([grant.grantee])}>
-        Remove</button></li>`)}
+        Remove</button></li>`,
+    )}
     ${!grants.length && html`<li class="muted">It is shared with nobody.</li>`}
   </ul>`;
   return html`<dialog ref=${dialog} onClose=${close} aria-label=${title}>
@@ -176,7 +186,10 @@ function useNewGrant(kind, grants) {
   const access = edits.access ?? (present?.access === "change" ? "change" : "read");
   const variables = edits.variables ?? !!present?.has_variables;
   /** @param {(value: string) => void} set */
-  const into = (set) => (/** @type {{target: HTMLInputElement}} */ { target }) => set(target.value);
+  const into =
+    (set) =>
+    (/** @type {{target: HTMLInputElement}} */ { target }) =>
+      set(target.value);
   /** @param {string} level @param {string} text */
   const choice = (level, text) => html`<label class="check">
     <input type="radio" name="access" checked=${access === level}
@@ -189,18 +202,24 @@ function useNewGrant(kind, grants) {
       ${groups.map((group) => html`<option value=${group}>the group ${group}</option>`)}
       <option value=${LAB}>the lab</option>
     </select></label>
-    ${!party && html`<label>User name
+    ${
+      !party &&
+      html`<label>User name
         <input required autofocus list="people" autocomplete="off" value=${person}
           onInput=${into(setPerson)} /></label>
-      <datalist id="people">${users.map((user) => html`<option value=${user.name} />`)}</datalist>`}
+      <datalist id="people">${users.map((user) => html`<option value=${user.name} />`)}</datalist>`
+    }
     <fieldset class="levels"><legend class="unseen">What they may do</legend>
       ${choice("read", `They may ${RIGHTS[kind][0]}`)}
       ${choice("change", `They may also ${RIGHTS[kind][1]}`)}
-      ${kind === "job" && html`<label class="check">
+      ${
+        kind === "job" &&
+        html`<label class="check">
         <input type="checkbox" checked=${variables}
           onChange=${() => setEdits({ ...edits, variables: !variables })} />
         <span>Also give replays the values of its variables.</span>
-      </label>`}
+      </label>`
+      }
     </fieldset>`;
   return { change: { grantees: [grantee], access, with_variables: variables }, fields };
 }

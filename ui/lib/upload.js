@@ -34,7 +34,10 @@ addEventListener("beforeunload", (event) => isUploading() && event.preventDefaul
 /** @param {Partial<Upload>} news */
 const show = (news) => void (upload.value = { text: "", ...upload.peek(), ...news });
 
-/** Return what an input has, and empty it so that the same file can be picked again. @param {HTMLInputElement} input */
+/**
+ * Return what an input has, and empty it so that the same file can be picked again.
+ * @param {HTMLInputElement} input
+ */
 export function pickedIn(input) {
   const files = [...(input.files ?? [])];
   input.value = "";
@@ -66,7 +69,11 @@ export async function pickedByDrop(dropped) {
   return (await Promise.all(entries.map(pickedBelow))).flat();
 }
 
-/** Return which of the picked paths the volume has now. @param {Target} target @param {Picked[]} picked */
+/**
+ * Return which of the picked paths the volume has now.
+ * @param {Target} target
+ * @param {Picked[]} picked
+ */
 async function existingOf({ volume, folder }, picked) {
   /** @param {string} path @param {string} more @returns {Promise<api.VolumeFile[]>} */
   const list = (path, more) =>
@@ -130,7 +137,9 @@ async function put(target, picked, signal) {
   signal.throwIfAborted();
   const entries = wanted().map(({ path, file }) => ({
     path: [target.folder, path].filter(Boolean).join("/"),
-    ...(file ? { digest: digests.get(file), size_bytes: file.size } : { kind: "dir", mode: FOLDER_MODE }),
+    ...(file
+      ? { digest: digests.get(file), size_bytes: file.size }
+      : { kind: "dir", mode: FOLDER_MODE }),
   }));
   if (!entries.length) return 0;
   show({ text: "Making the new version", done: total, cancel: undefined });
@@ -173,8 +182,12 @@ export function UploadStatus() {
   const progress = html`<div>
     <strong>${text}</strong>${total ? `: ${bytes(done)} of ${bytes(total)}` : ""}
     ${isBroken && html`<div role="status">The connection is broken. This goes on when it is back.</div>`}
-    ${error ? html`<${Refused} error=${error} />` : html`<progress aria-label=${text}
-      max=${total || 1} value=${done} />`}
+    ${
+      error
+        ? html`<${Refused} error=${error} />`
+        : html`<progress aria-label=${text}
+      max=${total || 1} value=${done} />`
+    }
   </div>`;
   return html`<section class="notes" aria-label="Upload">
     ${question ? drawQuestion(question) : progress}

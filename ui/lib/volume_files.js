@@ -113,7 +113,8 @@ export function VolumeFiles({ volume }) {
   /** @param {DragEvent} event */
   function drop(event) {
     event.preventDefault();
-    if (event.dataTransfer?.types.includes("Files") && !refused) startUpload(target, pickedByDrop(event.dataTransfer));
+    if (event.dataTransfer?.types.includes("Files") && !refused)
+      startUpload(target, pickedByDrop(event.dataTransfer));
   }
   /** @param {DragEvent} event */
   function dragOver(event) {
@@ -135,14 +136,20 @@ export function VolumeFiles({ volume }) {
   return html`<div class="drop-place" onDragOver=${dragOver} onDrop=${drop}>
     <${Folders} path=${folder} root=${volume.name || volume.id}
       go=${(/** @type {string} */ to) => visit({ path: to.slice(1), file: null })}>
-      ${!version && html`<div class="actions">
+      ${
+        !version &&
+        html`<div class="actions">
         <${NewFolder} ...${target} files=${shown.data?.items ?? []} />
         <${Picker} text="Upload files" target=${target} refused=${refused} multiple />
         <${Picker} text="Upload a folder" target=${target} refused=${refused} webkitdirectory />
-      </div>`}
+      </div>`
+      }
     <//>
-    ${open && html`<${Preview} name=${open} path=${`${base}/content?${at(open)}`}
-      revision=${revisionOf(shown.data?.items, open)} close=${() => setQuery({ file: null })} />`}
+    ${
+      open &&
+      html`<${Preview} name=${open} path=${`${base}/content?${at(open)}`}
+      revision=${revisionOf(shown.data?.items, open)} close=${() => setQuery({ file: null })} />`
+    }
     <${Loaded} of=${shown}>${draw}<//>
   </div>`;
 }

@@ -26,8 +26,9 @@ const KINDS = {
   },
   live: {
     label: "Live",
-    text: "It suits runs: all work shares one directory, through NFS. Appends from several jobs"
-      + " need a lock, and SQLite's WAL mode needs a volume on one host.",
+    text:
+      "It suits runs: all work shares one directory, through NFS. Appends from several jobs" +
+      " need a lock, and SQLite's WAL mode needs a volume on one host.",
   },
   "one-host": {
     label: "Live, on one host",
@@ -39,7 +40,7 @@ const kindOf = (/** @type {Volume} */ volume) => (volume.is_live ? "live" : "ver
 export const KIND = { name: "Kind", by: kindOf, of: kindOf };
 export const flagOf = (/** @type {string} */ kind) => ` --${kind}`;
 export const liveSettings = (/** @type {string} */ kind) =>
-  (kind === "versioned" ? null : { is_one_host: kind === "one-host" });
+  kind === "versioned" ? null : { is_one_host: kind === "one-host" };
 
 /** The field "kind" with its explanation. @param {Form} form */
 export function kindChoice({ values }) {
@@ -57,8 +58,10 @@ export function ChangeKind({ volume }) {
     what=${`Change the kind of volume ${volume.name}?`} disabled=${notYours(volume.owner)}
     fields=${{ kind: volume.is_live ? "versioned" : "live" }} command=${command}
     body=${(/** @type {Form} */ { values }) => ({ live: liveSettings(values.kind) })}
-    consequence=${`It is ${kindOf(volume)} now, and keeps its files and versions.` +
-    " No work may have it mounted."}
+    consequence=${
+      `It is ${kindOf(volume)} now, and keeps its files and versions.` +
+      " No work may have it mounted."
+    }
     done="Its kind is changed">${kindChoice}<//>`;
 }
 
@@ -66,12 +69,14 @@ export function ChangeKind({ volume }) {
 export function LiveFacts({ id, rows }) {
   /** @type {LiveVolume | undefined} */
   const live = useResource(`/volumes/${id}/kind`, "state").data?.live;
-  const more = live ? [
-    ["Kind", live.is_shared ? "live, on all hosts" : "live, on one host"],
-    ["Host", live.is_host_away ? `${live.host} (away)` : live.host],
-    ["Saved", live.saved_at_us ? html`<${Ago} at=${live.saved_at_us} />` : "all its files"],
-    ["Mounted by", live.users.join(", ") || "nobody"],
-  ] : [];
+  const more = live
+    ? [
+        ["Kind", live.is_shared ? "live, on all hosts" : "live, on one host"],
+        ["Host", live.is_host_away ? `${live.host} (away)` : live.host],
+        ["Saved", live.saved_at_us ? html`<${Ago} at=${live.saved_at_us} />` : "all its files"],
+        ["Mounted by", live.users.join(", ") || "nobody"],
+      ]
+    : [];
   return html`<${Facts} rows=${[...rows, ...more]} />
     ${live?.notes.map((note) => html`<p>Note: ${note}.</p>`)}`;
 }

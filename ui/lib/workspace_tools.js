@@ -8,7 +8,10 @@ export const TOOLS = /** @type {[string, string, string][]} */ ([
 ]);
 
 /** Also the tools that are opened from elsewhere: TensorBoard from the page of a job. */
-export const ALL_TOOLS = /** @type {[string, string, string][]} */ ([...TOOLS, ["tensorboard", "TensorBoard", "The curves of jobs"]]);
+export const ALL_TOOLS = /** @type {[string, string, string][]} */ ([
+  ...TOOLS,
+  ["tensorboard", "TensorBoard", "The curves of jobs"],
+]);
 
 /** The command of a terminal. In tmux it outlasts the tab, and the next tab finds it again. */
 export const LASTING_SHELL = {

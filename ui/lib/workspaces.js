@@ -54,7 +54,8 @@ export const Open = ({ workspace, tool, name }) => html`<${OpenTool} name=${name
 export function StartOrStop({ workspace }) {
   const path = `/workspaces/${workspace.id}`;
   const name = titleOf(workspace);
-  if (workspace.state === "stopped") return html`<${Action} text="Start" path=${`${path}/start`} />`;
+  if (workspace.state === "stopped")
+    return html`<${Action} text="Start" path=${`${path}/start`} />`;
   return html`<${Action} text="Stop" what=${`Stop workspace ${name}?`} path=${`${path}/stop`}
     consequence="Its programs and kernels end. Its home and what you have installed stay."
     done=${`${name} has stopped`} command=${`hostctl workspace stop ${name}`} />`;

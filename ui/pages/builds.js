@@ -5,16 +5,37 @@ import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
 import { List, OWNER } from "../lib/table.js";
 
-/** @param {any} build */
-const last = (build) => (build.is_withheld ? PRIVATE : build.steps.at(-1)?.text ?? build.error);
+/** @param {api.BuildInfo} build */
+const last = (build) => (build.is_withheld ? PRIVATE : (build.steps.at(-1)?.text ?? build.error));
 
+/** @type {import("../lib/table.js").Column<api.BuildInfo>[]} */
 const COLUMNS = [
-  { name: "Build", by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => html`<a class="mono" href=${`/builds/${each.id}`}>${each.id}</a>` },
+  {
+    name: "Build",
+    by: (each) => each.id,
+    of: (each) => html`<a class="mono" href=${`/builds/${each.id}`}>${each.id}</a>`,
+  },
   OWNER,
-  { name: "State", by: (/** @type {any} */ each) => each.state, of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
-  { name: "Last step", wide: true, grow: true, by: last, of: (/** @type {any} */ each) => html`<code title=${last(each)}>${stepText(last(each))}</code>` },
-  { name: "Took", wide: true, right: true, of: (/** @type {any} */ each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us) },
-  { name: "Begun", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
+  { name: "State", by: (each) => each.state, of: (each) => html`<${State} state=${each.state} />` },
+  {
+    name: "Last step",
+    wide: true,
+    grow: true,
+    by: last,
+    of: (each) => html`<code title=${last(each)}>${stepText(last(each))}</code>`,
+  },
+  {
+    name: "Took",
+    wide: true,
+    right: true,
+    of: (each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us),
+  },
+  {
+    name: "Begun",
+    right: true,
+    by: (each) => each.created_at_us,
+    of: (each) => html`<${Ago} at=${each.created_at_us} />`,
+  },
 ];
 
 export default function Builds() {

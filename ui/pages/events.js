@@ -35,7 +35,7 @@ const FIELDS = [
 const parameterOf = ([key, , , type]) => (type === "date" ? [`${key}_us`, String(Math.max(Date.parse(`${query(key)}T00:00`) || 0, 0) * 1000)] : [key, query(key)]);
 
 /** @param {string[]} field */
-const input = ([key, , label, type]) => html`<label class="check">${type === "date" ? label : ""}
+const input = ([key, , label, type]) => html`<label class="check">${type === "date" ? `${label} ` : ""}
   <input type=${type} placeholder=${label} aria-label=${label} value=${query(key)} onInput=${(/** @type {any} */ e) => setQuery({ [key]: e.target.value || null })} /></label>`;
 
 export default function Events() {

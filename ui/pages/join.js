@@ -6,8 +6,10 @@ import { Failure } from "../lib/page.js";
 import { toast } from "../lib/toast.js";
 
 export default function Join() {
-  const [joined, setJoined] = useState(/** @type {{name: string, unix: string, windows: string, endsAt: number} | null} */ (null));
-  const [error, setError] = useState(/** @type {any} */ (null));
+  const [joined, setJoined] = useState(
+    /** @type {{name: string, unix: string, windows: string, endsAt: number} | null} */ (null),
+  );
+  const [error, setError] = useState(/** @type {unknown} */ (null));
   const [busy, setBusy] = useState(false);
   const [isWindows, setIsWindows] = useState(navigator.userAgent.includes("Windows"));
   useEffect(() => void (document.title = "Join · hostd"), []);
@@ -15,12 +17,22 @@ export default function Join() {
   const accept = async () => {
     setBusy(true);
     try {
-      const { who, token, token_ends_at_us: endsAt } = await request("POST", "/invitations/accept", { code: location.hash.slice(1) || "none" });
+      const {
+        who,
+        token,
+        token_ends_at_us: endsAt,
+      } = await request("POST", "/invitations/accept", { code: location.hash.slice(1) || "none" });
       history.replaceState(null, "", location.pathname);
       // The token cannot be asked for again, so it is shown even if the host gives no line.
       const client = await request("GET", "/client").catch(() => ({}));
-      const lineOf = (/** @type {string | undefined} */ command) => (command ? `${command} ${token}` : `echo ${token} | hostctl login ${location.origin}`);
-      setJoined({ name: who.name, endsAt, unix: lineOf(client.command), windows: lineOf(client.windows_command) });
+      const lineOf = (/** @type {string | undefined} */ command) =>
+        command ? `${command} ${token}` : `echo ${token} | hostctl login ${location.origin}`;
+      setJoined({
+        name: who.name,
+        endsAt,
+        unix: lineOf(client.command),
+        windows: lineOf(client.windows_command),
+      });
     } catch (problem) {
       setError(problem);
     }
@@ -35,7 +47,9 @@ export default function Join() {
     </main>`;
   }
   const line = isWindows ? joined.windows : joined.unix;
-  const lasting = joined.endsAt ? `Your access ends on ${moment(joined.endsAt).slice(0, 16)}, unless an admin renews it.` : "Your laptop stays signed in as long as you use it.";
+  const lasting = joined.endsAt
+    ? `Your access ends on ${moment(joined.endsAt).slice(0, 16)}, unless an admin renews it.`
+    : "Your laptop stays signed in as long as you use it.";
   const copy = () => navigator.clipboard.writeText(line).then(() => toast("Copied"));
   return html`<main class="login join" id="page">
     <h1>Welcome, ${joined.name}</h1>

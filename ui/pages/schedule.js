@@ -10,7 +10,16 @@ import { Actions, ownerPage, runPage, stateOf, useScheduleAccess, when } from ".
 
 const WEEKDAYS = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 /** A day shows its states in this order, the worst first. */
-const STATES = ["failed", "missed", "skipped", "cancelled", "running", "waiting", "unknown", "succeeded"];
+const STATES = [
+  "failed",
+  "missed",
+  "skipped",
+  "cancelled",
+  "running",
+  "waiting",
+  "unknown",
+  "succeeded",
+];
 const DAY_RUNS = 1500;
 
 /** @param {string} month such as 2027-01 @param {number} steps */
@@ -52,9 +61,14 @@ function Day({ day, isChosen }) {
   </a>`;
 }
 
-/** The runs of one day, or the latest ones. @param {{schedule: api.ScheduleInfo, day: string, disabled: string}} props */
+/**
+ * The runs of one day, or the latest ones.
+ * @param {{schedule: api.ScheduleInfo, day: string, disabled: string}} props
+ */
 function Runs({ schedule, day, disabled }) {
-  const range = day ? `?first=${encodeURIComponent(day)}&last=${encodeURIComponent(day)}&limit=${DAY_RUNS}` : "?limit=10";
+  const range = day
+    ? `?first=${encodeURIComponent(day)}&last=${encodeURIComponent(day)}&limit=${DAY_RUNS}`
+    : "?limit=10";
   const runs = useResource(`/schedules/${schedule.id}/runs${range}`, "state", "work");
   const backfill = `/schedules/${schedule.id}/backfill`;
   /** @param {api.ScheduleRun} run */
@@ -67,10 +81,19 @@ function Runs({ schedule, day, disabled }) {
   };
   /** @type {{name: string, of: (run: api.ScheduleRun) => unknown, [option: string]: unknown}[]} */
   const columns = [
-    { name: "Due", of: (run) => html`<time title=${run.due}>${run.due.slice(day ? 11 : 0, 19).replace("T", " ")}</time>` },
+    {
+      name: "Due",
+      of: (run) =>
+        html`<time title=${run.due}>${run.due.slice(day ? 11 : 0, 19).replace("T", " ")}</time>`,
+    },
     { name: "State", of: (run) => html`<${State} state=${run.state} />` },
     { name: "Run", of: (run) => (run.id ? html`<a href=${runPage(schedule, run)}>Open</a>` : "–") },
-    { name: "Reason", grow: true, wide: true, of: (run) => html`<span title=${run.reason}>${run.reason}</span>` },
+    {
+      name: "Reason",
+      grow: true,
+      wide: true,
+      of: (run) => html`<span title=${run.reason}>${run.reason}</span>`,
+    },
     { name: "Started by", wide: true, of: (run) => (run.id ? run.cause : "–") },
     { name: "Age", wide: true, right: true, of: (run) => html`<${Ago} at=${run.at_us} />` },
     { name: "Actions", silent: true, right: true, of: repeat },
@@ -90,7 +113,9 @@ function Calendar({ schedule }) {
   const days = useResource(allows(sharing, "see") ? path : null, "state", "work");
   if (sharing.access === "none") return html`<p class="muted">${PRIVATE}</p>`;
   const day = query("day");
-  return html`<${Loaded} of=${days}>${(/** @type {{items: api.ScheduleDay[]}} */ data) => html`<${Month} days=${data.items} chosen=${day} />
+  return html`<${Loaded} of=${days}>${(
+    /** @type {{items: api.ScheduleDay[]}} */ data,
+  ) => html`<${Month} days=${data.items} chosen=${day} />
     <${Runs} schedule=${schedule} day=${day} disabled=${lacks(sharing, "change")} />`}<//>`;
 }
 
@@ -98,16 +123,22 @@ function Calendar({ schedule }) {
 export default function Schedule({ id }) {
   const schedules = useResource("/schedules", "state", "metrics");
   /** @type {api.ScheduleInfo | undefined} */
-  const schedule = schedules.data?.items.find((/** @type {api.ScheduleInfo} */ each) => each.id === id);
+  const schedule = schedules.data?.items.find(
+    (/** @type {api.ScheduleInfo} */ each) => each.id === id,
+  );
   const crumbs = [["Schedules", "/schedules"]];
   if (!schedule) {
-    const gone = () => html`<${Empty} title="This schedule has ended">Its app was stopped, or its job was cancelled or submitted again.<//>`;
+    const gone = () =>
+      html`<${Empty} title="This schedule has ended">Its app was stopped, or its job was cancelled or submitted again.<//>`;
     return html`<${Page} title="Schedule" crumbs=${crumbs}><${Loaded} of=${schedules}>${gone}<//><//>`;
   }
   const facts = [
     ["When", when(schedule.schedule)],
     ["Next", html`<${Until} at=${schedule.next_at_us} />`],
-    [id.startsWith("fc-") ? "Job" : "App", html`<a href=${ownerPage(schedule)}>${id.startsWith("fc-") ? schedule.function : schedule.function.slice(0, schedule.function.lastIndexOf("."))}</a>`],
+    [
+      id.startsWith("fc-") ? "Job" : "App",
+      html`<a href=${ownerPage(schedule)}>${id.startsWith("fc-") ? schedule.function : schedule.function.slice(0, schedule.function.lastIndexOf("."))}</a>`,
+    ],
     ["Owner", schedule.owner],
   ];
   return html`<${Page} title=${schedule.function} crumbs=${crumbs} badge=${html`<${State} state=${stateOf(schedule)} />`}

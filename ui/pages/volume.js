@@ -56,16 +56,21 @@ export default function Volume({ id }) {
   /** @param {api.ObjectInfo} volume */
   const draw = (volume) => html`
     <${volume.is_live ? LiveFacts : Facts} id=${id}
-      rows=${[["Owner", volume.owner || "everybody"], ["Shared with", sharedWith(volume)]]} />
+      rows=${[
+        ["Owner", volume.owner || "everybody"],
+        ["Shared with", sharedWith(volume)],
+      ]} />
     <${Tabs} tabs=${tabs} chosen=${tab}
       choose=${(/** @type {string} */ to) => setQuery({ tab: to, version: null })} />
     ${drawTab(volume)}`;
   return html`<${Page} title=${shown.data?.name || sharing.name || id}
     crumbs=${[["Volumes", "/volumes"]]} actions=${shown.data && actionsOf(shown.data)}
     command=${shown.data && commandOf(shown.data, tab)}>
-    ${sharing.access === "none"
-      ? html`<${Private} of=${sharing} />`
-      : html`<${Loaded} of=${shown}>${draw}<//>`}
+    ${
+      sharing.access === "none"
+        ? html`<${Private} of=${sharing} />`
+        : html`<${Loaded} of=${shown}>${draw}<//>`
+    }
   <//>`;
 }
 
@@ -98,8 +103,10 @@ function Versions({ volume }) {
   const restore = ({ version }) => html`<${Action} text="Restore" disabled=${lacks(volume, "own")}
     path=${`/volumes/${volume.id}/restore`} body=${() => ({ version })} seen=${seen}
     what=${`Restore version ${version} of ${titleOf(volume)}?`} done=${`Version ${version} is back`}
-    consequence=${"The volume gets exactly its files, and newer ones stay only in their versions." +
-    " To get single files back, open the version instead."}
+    consequence=${
+      "The volume gets exactly its files, and newer ones stay only in their versions." +
+      " To get single files back, open the version instead."
+    }
     command=${`hostctl volume restore ${typedName(volume)} ${version}`} />`;
   /** @param {api.VolumeVersion} each */
   const link = ({ version }) =>
@@ -107,7 +114,12 @@ function Versions({ volume }) {
   /** @type {import("../lib/table.js").Column<api.VolumeVersion>[]} */
   const columns = [
     { name: "Version", of: link },
-    { name: "Now", silent: true, wide: true, of: (e) => e === newest && html`<${State} state="live" />` },
+    {
+      name: "Now",
+      silent: true,
+      wide: true,
+      of: (e) => e === newest && html`<${State} state="live" />`,
+    },
     { name: "Files", right: true, wide: true, of: (each) => digits(each.entries) },
     { name: "Size", right: true, wide: true, of: (each) => bytes(each.size_bytes) },
     { name: "Written by", grow: true, of: authorOf },
@@ -127,7 +139,10 @@ function readersOf({ jobs, models, is_retained: isRetained }) {
   return (readers.join(", ") || "–") + (isRetained ? " (kept while there is room)" : "");
 }
 
-/** This is asked for once, since the host reads every version's index. @param {{id: string}} props */
+/**
+ * This is asked for once, since the host reads every version's index.
+ * @param {{id: string}} props
+ */
 function Usage({ id }) {
   /** @param {api.VolumeUsage} use */
   function draw(use) {

@@ -33,7 +33,8 @@ function OwnSteps({ job }) {
   const workspace = useResource("/workspaces", "state").data?.items[0];
   /** @type {api.TokenInfo[]} */
   const tokens = useResource("/tokens", "state").data?.items ?? [];
-  const toWorkspace = workspace &&
+  const toWorkspace =
+    workspace &&
     html`<a href=${`/workspaces/${workspace.id}?tab=terminal`}>Open ${workspace.name}</a>`;
   const toJob = job && html`<a href=${`/jobs/${job.id}`}>Open ${job.name}</a>`;
   return html`<ol class="first">

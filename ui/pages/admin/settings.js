@@ -56,12 +56,16 @@ function Actions({ setting }) {
   const command = ({ values }) =>
     `hostctl cluster set ${commandLine([id, isSecret ? "-" : values.value])}`;
   return html`
-    ${setting.source === "lab" && titleOf(setting) !== "Switches" && html`
+    ${
+      setting.source === "lab" &&
+      titleOf(setting) !== "Switches" &&
+      html`
       <${Action} key="reset" text="Reset" what=${`Reset ${id}?`} method="DELETE" ...${common}
         consequence=${`Its default is ${setting.default || "empty"}. ${effectOf(setting)}`}
         done=${`${id} is reset`} command=${`hostctl cluster unset ${id}`}>
         <${Deletions} setting=${setting} />
-      <//>`}
+      <//>`
+    }
     <${Action} key="change" text="Change" what=${`Change ${id}`} method="PUT" ...${common}
       fields=${{ value: isSecret ? "" : setting.value }} command=${command} done=${`${id} is set`}
       body=${(/** @type {import("../../lib/form.js").Form} */ form) => form.values}
@@ -80,8 +84,10 @@ function drawSetting(setting) {
         ${source}${value !== inEffect && `: ${value || "empty"}`}
         ${admin && html`, changed by ${admin} <${Ago} at=${setting.changed_at_us} />`}
       </p>
-      ${setting.hosts.map((each) =>
-        html`<p class="muted">${each.host} (${each.source}): ${each.value || "empty"}</p>`)}
+      ${setting.hosts.map(
+        (each) =>
+          html`<p class="muted">${each.host} (${each.source}): ${each.value || "empty"}</p>`,
+      )}
     </div>
     <div class="actions"><${Actions} setting=${setting} /></div>
     ${setting.notes.map((note) => html`<p class="banner warn">${note}</p>`)}
@@ -90,8 +96,10 @@ function drawSetting(setting) {
 
 /** @param {api.Page<api.LabSetting>} page */
 const drawGroups = ({ items }) =>
-  [...Map.groupBy(items, titleOf)].map(([title, settings]) =>
-    html`<h2>${title}</h2><ul class="panel settings">${settings.map(drawSetting)}</ul>`);
+  [...Map.groupBy(items, titleOf)].map(
+    ([title, settings]) =>
+      html`<h2>${title}</h2><ul class="panel settings">${settings.map(drawSetting)}</ul>`,
+  );
 
 export function Settings() {
   return html`<${Loaded} of=${useResource("/cluster/settings", "state")}>${drawGroups}<//>`;

@@ -74,10 +74,13 @@ export function SetShare({ share }) {
 /** @param {api.ShareInfo} share */
 function actionsOf(share) {
   const name = nameOf(share);
-  return share.name && html`<${SetShare} share=${share} />
+  return (
+    share.name &&
+    html`<${SetShare} share=${share} />
     <${Action} text="Remove" danger needs="operator" method="DELETE" path=${pathOf(name)}
       what=${`Remove the rule of ${name}?`} done="The rule is removed" seen=${share.rule}
-      consequence="Its weight, guarantee and caps end. Running work goes on." />`;
+      consequence="Its weight, guarantee and caps end. Running work goes on." />`
+  );
 }
 
 /** @param {api.ShareInfo} share */
@@ -90,7 +93,9 @@ function ruleOf({ rule, members }) {
     rule.gpus_max !== null && `at most ${count(rule.gpus_max, "GPU")}`,
     rule.gpu_hours_max !== null && `at most ${count(rule.gpu_hours_max, "GPU-hour")}`,
     rule.queued_max !== null && `at most ${count(rule.queued_max, "job")}`,
-  ].filter(Boolean).join(", ");
+  ]
+    .filter(Boolean)
+    .join(", ");
   return html`<span title=${text}>${text}</span>`;
 }
 

@@ -45,6 +45,9 @@ export function AllWorkspaces() {
   const empty = html`<${Empty} title="Nobody has a workspace" />`;
   return html`
     <${List} resource=${workspaces} columns=${COLUMNS} name="workspaces" empty=${empty} />
-    ${deleted.length > 0 && html`<h2>Deleted in the last day</h2>
-      <${Table} rows=${deleted} columns=${DELETED} name="deleted" />`}`;
+    ${
+      deleted.length > 0 &&
+      html`<h2>Deleted in the last day</h2>
+      <${Table} rows=${deleted} columns=${DELETED} name="deleted" />`
+    }`;
 }

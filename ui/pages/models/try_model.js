@@ -92,8 +92,11 @@ export function TryModel({ models }) {
       <label>Prompt <textarea required rows="3" ...${field("prompt")} /></label>
       <button class="primary" disabled=${isAsking || !!obstacle} title=${obstacle}>Send</button>
       ${isAsking && html`<button type="button" onClick=${stop}>Stop</button>`}
-      ${!isAsking && turns.length > 0 &&
-      html`<button type="button" onClick=${forget}>New chat</button>`}
+      ${
+        !isAsking &&
+        turns.length > 0 &&
+        html`<button type="button" onClick=${forget}>New chat</button>`
+      }
       <span class="muted" role="status">${isWaiting && waiting}</span>
     </form>
   </div>`;

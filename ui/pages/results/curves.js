@@ -10,7 +10,10 @@ const SOURCES_NAMED = 2;
 const LABEL_CHARS = 40;
 /** @type {Record<string, string>} */
 const AXES = { step: "Step", epoch: "Epoch", seconds: "Time" };
-const UNITS = [{ name: "hour", s: 3_600 }, { name: "minute", s: 60 }];
+const UNITS = [
+  { name: "hour", s: 3_600 },
+  { name: "minute", s: 60 },
+];
 
 /** Return the token of a run's colour. @param {number} at */
 export const colorAt = (at) => `--run-${at % COLORS}`;
@@ -25,15 +28,17 @@ export function Curves({ table, hidden }) {
   if (!charts.length) return null;
   return html`<${AxisChoice} table=${table} chosen=${axis} />
     <div class="charts">
-      ${charts.map((chart) =>
-        html`<${MetricChart} key=${chart.title + chart.steps} ...${chart} />`)}
+      ${charts.map(
+        (chart) => html`<${MetricChart} key=${chart.title + chart.steps} ...${chart} />`,
+      )}
     </div>`;
 }
 
 /** Offer the axes that any curve has. @param {{table: api.RunComparison, chosen: string}} props */
 function AxisChoice({ table, chosen }) {
   const curves = table.items.flatMap((run) =>
-    Object.values(run.metrics).flatMap((metric) => metric.curves ?? []));
+    Object.values(run.metrics).flatMap((metric) => metric.curves ?? []),
+  );
   const isPossible = (/** @type {string} */ axis) =>
     curves.some((curve) => curve.other_axes?.[axis]);
   const reported = new Set(curves.map((curve) => curve.axis));
@@ -44,9 +49,11 @@ function AxisChoice({ table, chosen }) {
   const pressed = offered.includes(chosen) ? chosen : own || "";
   return html`<div class="choice axes" role="group" aria-label="Horizontal axis">
     <span class="muted">Axis</span>
-    ${(own ? offered : ["", ...offered]).map((axis) => html`<button class="quiet"
+    ${(own ? offered : ["", ...offered]).map(
+      (axis) => html`<button class="quiet"
       aria-pressed=${axis === pressed} onClick=${() => setQuery({ axis: axis || null })}>
-      ${AXES[axis] ?? "As reported"}</button>`)}
+      ${AXES[axis] ?? "As reported"}</button>`,
+    )}
   </div>`;
 }
 
@@ -57,8 +64,12 @@ function AxisChoice({ table, chosen }) {
 function linesOf(table, name, hidden) {
   const isOne = table.items.length === 1;
   const labels = table.items.map((run) =>
-    Object.entries(run.arguments).map((pair) => pair.join("=")).join(" "));
-  const areLabelsClear = new Set(labels).size === labels.length &&
+    Object.entries(run.arguments)
+      .map((pair) => pair.join("="))
+      .join(" "),
+  );
+  const areLabelsClear =
+    new Set(labels).size === labels.length &&
     labels.every((label) => label && label.length < LABEL_CHARS);
   return table.items.flatMap((run, at) => {
     const own = Object.hasOwn(run.metrics, name) ? run.metrics[name] : undefined;
@@ -69,7 +80,9 @@ function linesOf(table, name, hidden) {
         !isOne && (areLabelsClear ? labels[at] : run.name),
         isOne && curve.rank != null && `rank ${curve.rank}`,
         run.attempts > 1 && `attempt ${curve.attempt}`,
-      ].filter(Boolean).join(", ");
+      ]
+        .filter(Boolean)
+        .join(", ");
       const isLast = own && curve === own.curves?.at(-1);
       // Under the badge "score", a figure is the score, which need not be the last value.
       const score = isLast && run.score?.metric === name ? run.score.value : null;
@@ -121,8 +134,10 @@ function inUnitOfTime(lines) {
   const scaled = (/** @type {number} */ seconds) => Number((seconds / s).toPrecision(6));
   return {
     unit: name,
-    lines: lines.map((line) =>
-      ({ ...line, curve: { ...line.curve, steps: line.curve.steps.map(scaled) } })),
+    lines: lines.map((line) => ({
+      ...line,
+      curve: { ...line.curve, steps: line.curve.steps.map(scaled) },
+    })),
   };
 }
 

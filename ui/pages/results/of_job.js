@@ -29,15 +29,27 @@ export function JobResults({ job }) {
   const shown = useResults(job.started_at_us ? [job.id] : [], CHARTS, !job.ended_at_us);
   /** @type {api.RunComparison | undefined} */
   const table = useMemo(
-    () => shown.data && withoutWarningsOf(job, shown.data), [shown.data, job.warnings?.join()]);
-  const hasTable = table && (table.metrics.length > 0 || table.arguments.length > 0 ||
-    table.items.some((run) => run.warnings.length));
+    () => shown.data && withoutWarningsOf(job, shown.data),
+    [shown.data, job.warnings?.join()],
+  );
+  const hasTable =
+    table &&
+    (table.metrics.length > 0 ||
+      table.arguments.length > 0 ||
+      table.items.some((run) => run.warnings.length));
   return html`${hasTable && html`<${Runs} table=${table} />`}
     ${!hasTable && table?.notes.map((note) => html`<p class="muted">No curves: ${note}.</p>`)}
-    ${table && table.metrics.length > CHARTS && html`<p>
-      <a href=${`/compare?jobs=${job.id}`}>All ${count(table.metrics.length, "metric")}</a></p>`}
-    ${shown.error && !table &&
-    html`<p class="muted">Its results cannot be read: ${shown.error.message}.</p>`}
+    ${
+      table &&
+      table.metrics.length > CHARTS &&
+      html`<p>
+      <a href=${`/compare?jobs=${job.id}`}>All ${count(table.metrics.length, "metric")}</a></p>`
+    }
+    ${
+      shown.error &&
+      !table &&
+      html`<p class="muted">Its results cannot be read: ${shown.error.message}.</p>`
+    }
     ${job.started_at_us && !notOpen(job) && html`<${Pictures} key=${job.id} job=${job} />`}`;
 }
 
@@ -46,17 +58,22 @@ function Pictures({ job }) {
   const [files, setFiles] = useState(/** @type {api.JobFile[]} */ ([]));
   useEffect(() => {
     // The tab Files explains a failure.
-    request("GET", `/jobs/${job.id}/files?limit=5000`)
-      .then((list) => setFiles(list.items), () => {});
+    request("GET", `/jobs/${job.id}/files?limit=5000`).then(
+      (list) => setFiles(list.items),
+      () => {},
+    );
   }, [job.ended_at_us, job.tasks?.succeeded, Math.floor((job.run_s ?? 0) / LIST_EVERY_S)]);
   const pictures = files
     .filter((file) => file.type === "file" && PICTURE.test(file.path))
     .sort((a, b) => b.mtime_ns - a.mtime_ns)
     .slice(0, PICTURES)
     .sort((a, b) => a.path.localeCompare(b.path, "en", { numeric: true }));
-  return pictures.length > 0 && html`<section class="pictures" aria-label="Pictures">
+  return (
+    pictures.length > 0 &&
+    html`<section class="pictures" aria-label="Pictures">
     ${pictures.map((file) => html`<${Picture} key=${file.path} id=${job.id} file=${file} />`)}
-  </section>`;
+  </section>`
+  );
 }
 
 /** @param {{id: string, file: api.JobFile}} props */
@@ -65,8 +82,10 @@ function Picture({ id, file }) {
   const path = encodeURIComponent(file.path);
   useEffect(() => {
     const stop = new AbortController();
-    look(file.path, `/jobs/${id}/files/content?path=${path}`, stop.signal)
-      .then(setFound, (error) => stop.signal.aborted || setFound({ problem: error.message }));
+    look(file.path, `/jobs/${id}/files/content?path=${path}`, stop.signal).then(
+      setFound,
+      (error) => stop.signal.aborted || setFound({ problem: error.message }),
+    );
     return () => stop.abort();
   }, [file.mtime_ns]);
   return html`<a class="panel" href=${`/jobs/${id}?tab=files&file=${path}`}>
@@ -92,11 +111,17 @@ export function ResultActions({ job, record }) {
     " If the lab limits the age of jobs, so may the job with its files.";
   if (job.schedule) return null;
   return html`<a class="button" href=${`/compare?jobs=${job.id}`}>Compare</a>
-    ${job.array && job.id === id && job.started_at_us &&
-    html`<a class="button" download href=${`/api/v1${resultsPath([id], ".csv")}`}>Download CSV</a>`}
-    ${record?.is_kept
-      ? html`<${Action} text="Stop keeping" ...${keep} what=${`Stop keeping ${thing}?`}
+    ${
+      job.array &&
+      job.id === id &&
+      job.started_at_us &&
+      html`<a class="button" download href=${`/api/v1${resultsPath([id], ".csv")}`}>Download CSV</a>`
+    }
+    ${
+      record?.is_kept
+        ? html`<${Action} text="Stop keeping" ...${keep} what=${`Stop keeping ${thing}?`}
           consequence=${consequence}
           command=${`hostctl job keep --undo ${id}`} done=${`${job.name} is no longer kept`} />`
-      : html`<${Action} text="Keep" ...${keep} done=${`${job.name} is kept`} />`}`;
+        : html`<${Action} text="Keep" ...${keep} done=${`${job.name} is kept`} />`
+    }`;
 }

@@ -26,23 +26,35 @@ export function Resources({ job }) {
         ${" "}runs. Attempts has the CPU time and the most memory of shorter ones.<//>`;
     }
     const attempts = new Map(items.map((each) => [nameOf(each), each.container_id]));
-    const ranks = items.filter((each) => nameOf(each) === nameOf(chosen))
+    const ranks = items
+      .filter((each) => nameOf(each) === nameOf(chosen))
       .sort((a, b) => (a.rank ?? 0) - (b.rank ?? 0));
     const hasGpus = ranks.some((each) => each.gpu_pct.some((value) => value != null));
-    return html`${attempts.size > 1 && html`<div class="toolbar">
-        <select aria-label="Attempt" onChange=${choose}>${[...attempts].map(([name, id]) =>
-          html`<option value=${id} selected=${name === nameOf(chosen)}>${name}</option>`)}
+    return html`${
+      attempts.size > 1 &&
+      html`<div class="toolbar">
+        <select aria-label="Attempt" onChange=${choose}>${[...attempts].map(
+          ([name, id]) =>
+            html`<option value=${id} selected=${name === nameOf(chosen)}>${name}</option>`,
+        )}
         </select>
-      </div>`}
+      </div>`
+    }
       <div class="charts" key=${nameOf(chosen)}>
         <${Busy} title="CPU" ranks=${ranks} quantity="cpu" unit=" cores" top=${job.cpu}
           color="--phase-start" />
         <${Memory} title="Memory" ranks=${ranks} quantity="memory_bytes" />
-        ${hasGpus && html`<${Busy} title="GPU" ranks=${ranks} quantity="gpu_pct" unit=" %"
+        ${
+          hasGpus &&
+          html`<${Busy} title="GPU" ranks=${ranks} quantity="gpu_pct" unit=" %"
             top=${100} color="--phase-run" />
-          <${Memory} title="GPU memory" ranks=${ranks} quantity="gpu_memory_bytes" />`}
-        ${!hasGpus && job.gpu.length > 0 &&
-        html`<p class="muted">The driver did not tell how busy its GPUs were.</p>`}
+          <${Memory} title="GPU memory" ranks=${ranks} quantity="gpu_memory_bytes" />`
+        }
+        ${
+          !hasGpus &&
+          job.gpu.length > 0 &&
+          html`<p class="muted">The driver did not tell how busy its GPUs were.</p>`
+        }
       </div>`;
   };
   return html`<${Loaded} of=${shown}>${draw}<//>`;
@@ -78,8 +90,10 @@ function Busy({ title, ranks, quantity, unit, top, color }) {
   const { at, lines } = linesOf(ranks, quantity, "mean", color);
   /** @param {number[]} all */
   const mean = (all) => all.reduce((sum, value) => sum + value, 0) / all.length;
-  const shown = lines.map((line) =>
-    ({ ...line, figure: line.known.length ? `${digits(mean(line.known))}${unit}` : "unknown" }));
+  const shown = lines.map((line) => ({
+    ...line,
+    figure: line.known.length ? `${digits(mean(line.known))}${unit}` : "unknown",
+  }));
   return html`<${Chart} title=${title} at=${at} top=${top} format=${digits} lines=${shown} />`;
 }
 

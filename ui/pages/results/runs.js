@@ -55,8 +55,10 @@ export function useResults(jobs, curves, isOpen) {
   // A resource keeps its first topics, so final results need an address of their own.
   const final = useResource(jobs.length && !isOpen ? `${path}#final` : null);
   // A joined job of the same name may still run.
-  const isChanging = final.data?.items.some((/** @type {api.ComparedRun} */ run) =>
-    run.is_being_read || ["held", "queued", "running"].includes(run.state));
+  const isChanging = final.data?.items.some(
+    (/** @type {api.ComparedRun} */ run) =>
+      run.is_being_read || ["held", "queued", "running"].includes(run.state),
+  );
   const growing = useResource(jobs.length && (isOpen || isChanging) ? path : null, "metrics");
   return isOpen || (isChanging && growing.at > final.at) ? growing : final;
 }
@@ -73,14 +75,18 @@ export function MetricFilter() {
 export function Runs({ table }) {
   const isOne = table.items.length === 1;
   const warnings = table.items.flatMap((run) =>
-    run.warnings.map((text) => (isOne ? text : `${run.name}: ${text}`)));
+    run.warnings.map((text) => (isOne ? text : `${run.name}: ${text}`)),
+  );
   const [hidden, setHidden] = useState(new Set());
   const more = warnings.length - WARNINGS_SHOWN;
   return html`<section class="results" aria-label="Results">
-    ${warnings.length > 0 && html`<div class="explain failed" role="note">
+    ${
+      warnings.length > 0 &&
+      html`<div class="explain failed" role="note">
       ${warnings.slice(0, WARNINGS_SHOWN).map((text) => html`<p class="whole">${text}</p>`)}
       ${more > 0 && html`<p class="muted">hostctl job compare lists ${more} more.</p>`}
-    </div>`}
+    </div>`
+    }
     <${Ranking} table=${table} />
     <${Curves} table=${table} hidden=${hidden} />
     <${Choices} table=${table} hidden=${hidden} setHidden=${setHidden} />
@@ -98,12 +104,18 @@ function Ranking({ table: { ranking, items } }) {
   if (isOne && !score && !ranking.is_stated) return null;
   const rank = score && metrics[score.metric]?.rank;
   return html`<div class="ranking">
-    ${isOne && score && html`<p class="whole">Score: <strong>${number(score.value)}</strong>,
+    ${
+      isOne &&
+      score &&
+      html`<p class="whole">Score: <strong>${number(score.value)}</strong>,
       ${" "}the ${METHODS[score.method]} ${score.metric}, from ${score.source}
-      ${rank == null ? "" : ` of rank ${rank}`}.</p>`}
+      ${rank == null ? "" : ` of rank ${rank}`}.</p>`
+    }
     ${!isOne && html`<p class="whole">Ranked by ${ranking.text}.</p>`}
-    ${ranking.warnings.map((text) => html`<p class=${`whole ${isOne ? "muted" : "doubt"}`}>
-      ${isOne ? "Note" : "Warning"}: ${text}.</p>`)}
+    ${ranking.warnings.map(
+      (text) => html`<p class=${`whole ${isOne ? "muted" : "doubt"}`}>
+      ${isOne ? "Note" : "Warning"}: ${text}.</p>`,
+    )}
   </div>`;
 }
 
@@ -119,18 +131,32 @@ function Choices({ table, hidden, setHidden }) {
   const average = ({ target }) => setQuery({ mean_over: target.value });
   const join = () => setQuery({ all: isJoined ? null : "1", mean_over: null });
   const toggle = () => setHidden(new Set(hidden.size ? [] : table.items.map((run) => run.id)));
-  return (isMany || isJoined || others > 0) && html`<div class="toolbar chosen">
-    ${isMany && table.ranking && html`<select aria-label="Average the scores" onChange=${average}>
+  return (
+    (isMany || isJoined || others > 0) &&
+    html`<div class="toolbar chosen">
+    ${
+      isMany &&
+      table.ranking &&
+      html`<select aria-label="Average the scores" onChange=${average}>
       <option value="">No mean</option>
-      ${[...offered].map((name) =>
-        html`<option value=${name} selected=${name === over}>Mean over ${name}</option>`)}
-    </select>`}
-    ${isMany && table.metrics.some((metric) => metric.has_curve) &&
-    html`<button onClick=${toggle}>${hidden.size ? "Show" : "Hide"} all curves</button>`}
-    ${(isJoined || others > 0) && html`<label class="check">
+      ${[...offered].map(
+        (name) => html`<option value=${name} selected=${name === over}>Mean over ${name}</option>`,
+      )}
+    </select>`
+    }
+    ${
+      isMany &&
+      table.metrics.some((metric) => metric.has_curve) &&
+      html`<button onClick=${toggle}>${hidden.size ? "Show" : "Hide"} all curves</button>`
+    }
+    ${
+      (isJoined || others > 0) &&
+      html`<label class="check">
       <input type="checkbox" checked=${isJoined} onChange=${join} />
-      Join ${isJoined ? "the other jobs" : count(others, "other job")} of this name</label>`}
-  </div>`;
+      Join ${isJoined ? "the other jobs" : count(others, "other job")} of this name</label>`
+    }
+  </div>`
+  );
 }
 
 /** @param {{table: api.RunComparison}} props */
@@ -163,7 +189,8 @@ function Groups({ table: { groups = [] } }) {
 function Values({ table }) {
   const { metrics } = table.items[0];
   /** A file of final results often repeats the end of a curve. @param {string} name */
-  const isRepeat = (name) => name.startsWith("final/") &&
+  const isRepeat = (name) =>
+    name.startsWith("final/") &&
     number(metrics[name].last) === number(metrics[name.replace("final/", "")]?.last);
   const rows = Object.entries(metrics)
     .filter(([name, metric]) => !metric.curves?.length && !isRepeat(name))
@@ -185,17 +212,20 @@ function RunTable({ table, hidden, setHidden }) {
     ],
     [table, hidden, picked],
   );
-  const compare = picked.length > 1
-    ? html`<a class="button" href=${`/compare?jobs=${picked}`} onClick=${() => setPicked([])}>
+  const compare =
+    picked.length > 1
+      ? html`<a class="button" href=${`/compare?jobs=${picked}`} onClick=${() => setPicked([])}>
         Compare ${count(picked.length, "run")}</a>`
-    : html`<span class="muted">Pick runs in the first column to see them side by side.</span>`;
+      : html`<span class="muted">Pick runs in the first column to see them side by side.</span>`;
   const rank = (/** @type {api.ComparedRun} */ run) => run.rank ?? table.items.length;
   const ranked = useMemo(() => [...table.items].sort((a, b) => rank(a) - rank(b)), [table]);
   return html`${table.items.length > 2 && html`<div class="toolbar picking">${compare}</div>`}
     <${Table} rows=${query("runs.sort") ? table.items : ranked}
       columns=${columns} name="runs" />
-    ${table.items.some((run) => !run.is_finished) &&
-    html`<p class="muted">* This run is unfinished, so its values are not final.</p>`}`;
+    ${
+      table.items.some((run) => !run.is_finished) &&
+      html`<p class="muted">* This run is unfinished, so its values are not final.</p>`
+    }`;
 }
 
 /** @param {string[]} picked @param {(ids: string[]) => void} setPicked @returns {Column} */
@@ -267,8 +297,11 @@ function argumentColumns({ arguments: names, items: runs }) {
   const rare = names.filter(isRare);
   if (rare.length < 2) return names.map((name) => argumentColumn(name, runs));
   /** @param {api.ComparedRun} run */
-  const text = (run) => rare.filter((name) => Object.hasOwn(run.arguments, name))
-    .map((name) => `${name}=${run.arguments[name]}`).join(" ");
+  const text = (run) =>
+    rare
+      .filter((name) => Object.hasOwn(run.arguments, name))
+      .map((name) => `${name}=${run.arguments[name]}`)
+      .join(" ");
   const usual = names.filter((name) => !rare.includes(name));
   return [
     ...usual.map((name) => argumentColumn(name, runs)),

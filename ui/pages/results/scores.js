@@ -9,12 +9,15 @@ const IDS_AT_ONCE = 200;
 /**
  * A table of jobs, which gets a column of scores if any ended job has one.
  * @param {{
- *   rows: api.JobInfo[], columns: import("../../lib/table.js").Column<any>[], name: string,
+ *   rows: api.JobInfo[], columns: import("../../lib/table.js").Column<api.JobInfo>[], name: string,
  *   rowPx?: number,
  * }} props
  */
 export function ScoredJobs({ rows, columns, ...rest }) {
-  const ids = rows.filter((job) => job.ended_at_us).map((job) => job.id).slice(0, IDS_AT_ONCE);
+  const ids = rows
+    .filter((job) => job.ended_at_us)
+    .map((job) => job.id)
+    .slice(0, IDS_AT_ONCE);
   /** @type {api.JobScore[] | undefined} */
   const found = useResource(ids.length ? `/scores?jobs=${ids}` : null, "metrics").data?.items;
   // The column stays while the scores of a changed list are on their way.

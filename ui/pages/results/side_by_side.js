@@ -19,13 +19,25 @@ function linesOf({ items: runs, arguments: names, metrics, ranking }) {
   const texts = (name, text) => [name, runs.map(text)];
   /** @param {string} name @param {"last" | "best"} which */
   const metric = (name, which) =>
-    figures(`${which} ${name}`, runs.map((run) => run.metrics[name]?.[which]));
+    figures(
+      `${which} ${name}`,
+      runs.map((run) => run.metrics[name]?.[which]),
+    );
   return [
-    ...(ranking ? [figures("Score", runs.map((run) => run.score?.value))] : []),
+    ...(ranking
+      ? [
+          figures(
+            "Score",
+            runs.map((run) => run.score?.value),
+          ),
+        ]
+      : []),
     ...names.map((name) =>
-      texts(name, (run) => (Object.hasOwn(run.arguments, name) ? run.arguments[name] : "–"))),
+      texts(name, (run) => (Object.hasOwn(run.arguments, name) ? run.arguments[name] : "–")),
+    ),
     ...metrics.flatMap(({ name, goal, has_curve: hasCurve }) =>
-      goal && hasCurve ? [metric(name, "last"), metric(name, "best")] : [metric(name, "last")]),
+      goal && hasCurve ? [metric(name, "last"), metric(name, "best")] : [metric(name, "last")],
+    ),
     texts("State", (run) => run.state),
     texts("Time", (run) => span(run.run_s)),
   ];
