@@ -9,6 +9,7 @@ const ROW_PX = 41;
 const FEW = 10;
 const MARGIN = 20;
 const STACKED_AT_ONCE = 200;
+const STACKED_COLUMNS_MAX = 6;
 
 const NARROW = matchMedia("(max-width: 760px)");
 const isNarrow = signal(NARROW.matches);
@@ -90,12 +91,14 @@ export function Table({ rows, columns, name, id = (row) => row.id, search = "", 
 /**
  * Return how a table is laid out, so that no button lies beyond its edge, however long its names are. One that is too wide
  * first cuts its texts ("tight"), and then gives each row several lines ("stacked"). A table of figures scrolls sideways instead.
- * @param {{current: HTMLElement | null}} frame @param {Pick<Column<never>, "below" | "silent">[]} columns @param {unknown[]} rows
+ * @param {{current: HTMLElement | null}} frame @param {Pick<Column<never>, "below" | "silent" | "wide">[]} columns @param {unknown[]} rows
  */
 function useFit(frame, columns, rows) {
   const [fitted, setFitted] = useState({ width: 0, step: 0 });
   const hasBelow = columns.some((each) => each.below);
-  const steps = hasBelow && isNarrow.value ? ["stacked"] : ["", "tight", ...(hasBelow || columns.some((each) => each.silent) ? ["stacked"] : [])];
+  const areFew = isNarrow.value && columns.filter((each) => !each.wide).length <= STACKED_COLUMNS_MAX;
+  const canStack = hasBelow || areFew || columns.some((each) => each.silent);
+  const steps = hasBelow && isNarrow.value ? ["stacked"] : ["", "tight", ...(canStack ? ["stacked"] : [])];
   const step = fitted.width === windowWidth.value ? Math.min(fitted.step, steps.length - 1) : 0;
   useLayoutEffect(() => {
     const place = frame.current;

@@ -18,7 +18,7 @@ const COLUMNS = [
   { name: "Functions", grow: true, by: (/** @type {any} */ app) => app.functions.map((/** @type {any} */ each) => each.name).join(", "), of: (/** @type {any} */ app) => app.functions.map((/** @type {any} */ each) => each.name).join(", ") },
   { name: "Containers", right: true, by: (/** @type {any} */ app) => sum(app, "containers"), of: (/** @type {any} */ app) => sum(app, "containers") },
   { name: "Waiting", wide: true, right: true, by: (/** @type {any} */ app) => sum(app, "inputs_queued"), of: (/** @type {any} */ app) => sum(app, "inputs_queued") },
-  { name: "Begun", right: true, by: (/** @type {any} */ app) => app.created_at_us, of: (/** @type {any} */ app) => html`<${Ago} at=${app.created_at_us} />` },
+  { name: "Begun", wide: true, right: true, by: (/** @type {any} */ app) => app.created_at_us, of: (/** @type {any} */ app) => html`<${Ago} at=${app.created_at_us} />` },
 ];
 
 export default function Apps() {

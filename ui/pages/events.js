@@ -5,8 +5,11 @@ import { Ago, Empty, Loaded, Page } from "../lib/page.js";
 import { pageOf, query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
 
-/** Ids lead to what they name, while that is there. @param {string} target */
-const linked = (target) => target.split(" ").map((part) => html`${pageOf(part) ? html`<a class="mono" href=${pageOf(part)}>${part}</a>` : part} `);
+/** A target leads to the thing whose id it has. The whole text is the link, since a long name hides the id. @param {string} target */
+function linked(target) {
+  const page = target.split(" ").map(pageOf).find(Boolean);
+  return page ? html`<a href=${page} title=${target}>${target}</a>` : target;
+}
 
 /** @param {any} each */
 const what = (each) => each.text || each.action;

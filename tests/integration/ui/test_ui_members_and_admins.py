@@ -174,6 +174,7 @@ def test_an_admin_changes_and_resets_a_setting_whose_value_stays_text(tab, host)
     assert re.search(r"results_days +28 ", host.hostctl("cluster", "settings").stdout)
     press("limits.job_days", "Change", "3651")
     expect(page.get_by_role("alert")).to_contain_text("expected 0 to 3650")
+    page.close()  # The question about the value's effect may be refused later.
     one.wrong.clear()  # The browser notes the refusal.
 
 
