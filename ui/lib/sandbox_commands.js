@@ -6,8 +6,14 @@ import { plain } from "./logview.js";
 const OUTPUT_MAX = 200_000;
 const COMMANDS_MAX = 50;
 const SIGTERM = 15;
-/** A signal reaches only this shell, which then ends its whole process group. */
-const SHELL = `exec 2>&1; trap 'kill -KILL -$$ $!' TERM; /bin/sh -c "$0" & wait $!`;
+/** A signal reaches only this shell, which leads no process group, so it ends its tree itself. */
+const SHELL = [
+  "exec 2>&1",
+  "end() { kill -STOP $1; for file in /proc/[0-9]*/stat; do read -r line <$file &&",
+  '  set -- $1 ${line##*) } && [ "$3" = $1 ] && end ${line%% *}; done; kill -KILL $1; }',
+  "trap 'end $! 2>/dev/null' TERM",
+  '/bin/sh -c "$0" & wait $!',
+].join("\n");
 
 /** @typedef {{command: string, output: string, end: string, path: string}} Run */
 

@@ -55,7 +55,7 @@ function Scale({ of, name, exact, sharing }) {
     ...(changed.includes("least") && { min_containers: Number(least) }),
     ...(changed.includes("most") && (most ? { max_containers: Number(most) } : { lifts_maximum: true })),
   });
-  /** hostctl cannot lift a maximum. @param {import("../lib/form.js").Form} form */
+  /** No command lifts a maximum. @param {import("../lib/form.js").Form} form */
   const command = ({ values: { least, most }, changed }) =>
     most || !changed.includes("most") ? `hostctl function scale ${exact} --min ${least || 0}${most && ` --max ${most}`}` : "";
   return html`<${Action} text="Scale" what=${`How many containers may ${whose(sharing.owner, `function ${name}`)} have?`} disabled=${lacks(sharing, "change")} method="PATCH" path=${`/functions/${of.id}/autoscaler`}

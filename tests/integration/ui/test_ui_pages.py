@@ -147,7 +147,6 @@ def test_an_admin_lets_somebody_in_and_shuts_them_out(tab, browser, host):
     row.get_by_role("button", name="Disable").click()
     page.locator("dialog").get_by_role("button", name="Disable").click()
     expect(row).to_contain_text("disabled")
-    other.reload()
     expect(other.locator("h1")).to_contain_text("Sign in")
     theirs.close()
     host.hostctl("user", "delete", "grace")
@@ -249,7 +248,7 @@ def test_a_long_command_in_a_sandbox_shows_its_output_and_is_stopped(tab, host):
     page.keyboard.press("Enter")
     expect(page.locator(".commands pre")).to_contain_text("42")
     page.get_by_role("button", name="Stop the command").click()
-    expect(page.locator(".commands pre")).to_contain_text("status 137")
+    expect(page.locator(".commands pre")).to_contain_text("status 143")
     page.get_by_label("Command").fill("cat /proc/[0-9]*/comm | grep -c sleep | sed s/^/count=/")
     page.keyboard.press("Enter")
     expect(page.locator(".commands pre").last).to_contain_text("count=0")
@@ -317,6 +316,7 @@ def test_the_inside_of_a_container_is_seen(tab, host, tmp_path):
         page.get_by_role("button", name="etc/").click()
         page.get_by_role("button", name="debian_version").click()
         expect(page.locator(".preview pre")).to_contain_text(".")
+        page.close()  # An ended container refuses to show its files.
     finally:
         running.terminate()
         running.wait(60)
