@@ -25,16 +25,18 @@ def host(tmp_path_factory, _own_network):
         yield made
 
 
-def test_all_see_the_progress_and_only_the_owner_the_stacks(tab, host, tmp_path):
+def test_only_the_owner_sees_the_progress_and_the_stacks(tab, host, tmp_path):
     users = Users(host, tmp_path)
     users.api("PATCH", "cluster/policy", {"ownership": True})
     (tmp_path / "slow.py").write_text(TRAINER)
     job = users.submit("ada", "slow", "--gpus 1 --time 30m python3 slow.py")
     path = f"/jobs/{job}?tab=diagnosis"
     bob = tab(user="bob")
-    queue = bob.open("/queue")
+    queue = tab(user="ada").open("/queue")
     expect(queue.locator(".queue")).to_contain_text("% done, ends in about", timeout=90_000)
-    expect(bob.open(path).locator("main")).to_contain_text("only ada and operators")
+    expect(bob.open("/queue").locator(".queue")).to_contain_text("(private)")
+    expect(bob.page.locator(".queue")).not_to_contain_text("% done")
+    expect(bob.open(path).locator("main")).to_contain_text("private")
     page = tab(user="ada", bypass_csp=True).open(path)
     expect(page.locator("main")).to_contain_text("its GPU is")
     page.get_by_role("button", name="Read the Python stacks").click()
