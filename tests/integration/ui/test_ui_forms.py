@@ -10,7 +10,7 @@ from playwright.sync_api import Error, expect
 from tests.browser import act
 from tests.cluster.lab import wait_for
 from tests.daemon_process import ROOT
-from tests.support.ui_actions import ACTIONS, Things
+from tests.support.ui_actions import ACTIONS, Place, Things
 
 ALWAYS = {("new_job", "New job"), ("job_change", "Change"), ("admin", "New token")}
 ALWAYS |= {("admin", "Change role"), ("secrets", "Replace"), ("jobs", "Run now")}
@@ -167,6 +167,30 @@ def test_an_action_is_done_once_and_only_as_it_was_seen(tab, things, source, tex
         assert wait_for("its event", lambda: times_done(things, request, since_us)) == 1
     one.page.unroute_all(behavior="ignoreErrors")
     one.wrong[:] = [each for each in one.wrong if not re.search("Failed to load|WebSocket", each)]
+
+
+def test_a_thing_is_shared_once_and_only_as_it_was_asked(tab, things):
+    """This dialog stays open and shows the present grants, so nothing in it can be outdated."""
+    things.user()
+    volume, one = things.object("volume"), tab()
+    visit = Visit(one, Place(f"/volumes/{volume}", fields={"User name": things.name}), "Share")
+    grants = visit.dialog.get_by_role("listitem")
+    one.open(visit.place.page)
+    abandon(visit)
+    end_session(visit, has_dialog=True)
+    assert visit.sent == []
+
+    since_us = things.ask("GET", "/events?limit=1")["items"][0]["at_us"]
+    visit.open_and_fill()
+    things.ask("POST", f"/sharing/{volume}", {"grantees": ["*"], "access": "read"})
+    expect(grants).to_contain_text(["the lab (read)"])
+    button(visit.dialog, "Share").dblclick(delay=30)
+    wait_for("the repeat", lambda: one.page.wait_for_timeout(50) or len(visit.sent) >= 2)
+    expect(grants).to_have_count(2)
+    assert visit.sent == [visit.sent[0]] * 2
+    assert wait_for("its event", lambda: times_done(things, visit.sent[0][0], since_us)) == 1
+    one.page.unroute_all(behavior="ignoreErrors")
+    one.wrong.clear()  # The browser notes the lost answer and the refusals.
 
 
 def test_no_action_is_left_out():
