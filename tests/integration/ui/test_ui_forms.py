@@ -193,6 +193,23 @@ def test_a_thing_is_shared_once_and_only_as_it_was_asked(tab, things):
     one.wrong.clear()  # The browser notes the lost answer and the refusals.
 
 
+def test_a_command_in_a_sandbox_runs_once(tab, things):
+    things.wait(sandbox := things.sandbox(), "running")
+    one = tab()
+    visit, page = Visit(one, Place(sandbox), "Run"), one.open(sandbox)
+    page.get_by_label("Command").fill("echo >>/tmp/runs; echo ran $(wc -l </tmp/runs)")
+    visit.opener().dblclick(delay=30)
+    expect(page.locator(".commands pre")).to_contain_text(["ran 1"])
+    assert visit.sent == [visit.sent[0]] * 2
+    page.get_by_label("Command").fill("echo in all $(wc -l </tmp/runs)")
+    visit.opener().click()
+    expect(page.locator(".commands pre")).to_contain_text(["ran 1", "in all 1"])
+    page.get_by_label("Command").fill("true")
+    end_session(visit, has_dialog=False)
+    page.unroute_all(behavior="ignoreErrors")
+    one.wrong.clear()  # The browser notes the lost answer and the refusals.
+
+
 def test_no_action_is_left_out():
     found = set()
     for source in (ROOT / "ui").glob("[lp]*/**/*.js"):

@@ -75,7 +75,7 @@ def _model(ada):
 
 def send(page, prompt):
     page.get_by_label("Prompt").fill(prompt)
-    page.get_by_role("button", name="Send").click()
+    page.get_by_role("button", name="Send").dblclick()  # It must count as one turn.
 
 
 def test_a_member_has_eight_entries_and_every_old_address_works(tab, ada):
