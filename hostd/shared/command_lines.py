@@ -11,6 +11,8 @@ from hostd.shared.unawaited import refuse_unawaited_workers
 
 ASSIGNMENT = r"[A-Za-z_][A-Za-z0-9_]*=.*"
 BUILTINS = ("cd", "source", ".", "export", "set", "ulimit", "exec", "for", "if", "while")
+SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
+SUFFIXES = (".py", *SHELL_SUFFIXES)
 _SHELL_SYNTAX = r"[|&;<>()$`*?~#\n]|\{.*\}"
 
 
@@ -35,3 +37,10 @@ def shell_for(line: str, words: list[str]) -> list[str]:
         return ["sh", "-o", "pipefail"]
     # sh lacks "source", and only some images lack bash.
     return ["bash" if "source" in words else "sh"]
+
+
+def interpreter_of(script: str) -> tuple[str, ...]:
+    """Return the words that run a script of the job's own, or none for an unknown kind of file."""
+    if not script.lower().endswith(SUFFIXES):
+        return ()
+    return ("bash",) if script.lower().endswith(SHELL_SUFFIXES) else ("python3", "-u")

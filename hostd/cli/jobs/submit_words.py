@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 from hostd.errors import InvalidError
 from hostd.sdk.platform.files import upload_mode
-from hostd.sdk.submission.job_script import SUFFIXES, Script, find_script, script_position
-from hostd.shared.command_lines import ASSIGNMENT, BUILTINS, shell_for, split_line
+from hostd.sdk.submission.job_script import Script, find_script, script_position
+from hostd.shared.command_lines import ASSIGNMENT, BUILTINS, SUFFIXES, shell_for, split_line
 
 _OPERATORS = ("&&", "||", "|", ">", ">>", "2>&1", "&>")
 _INTERPRETERS = {".r": "Rscript", ".jl": "julia", ".js": "node", ".pl": "perl", ".rb": "ruby"}

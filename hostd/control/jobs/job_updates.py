@@ -24,6 +24,7 @@ from hostd.control.jobs.rewritten_files import RewrittenFiles
 from hostd.control.pipelines.inputs import outdated_inputs
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
+from hostd.fs.versions.patching import view_of
 from hostd.ids import HostId, ImageId
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
@@ -36,6 +37,7 @@ from hostd.jobs.task_options import changed_fields, for_all_tasks, with_task
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob, given_fields
 from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.shared.command_lines import interpreter_of
 from hostd.shared.names import is_same_person
 from hostd.shared.units import spell_duration, spell_limit
 from hostd.store import Store
@@ -121,6 +123,7 @@ class JobUpdates:
             if (row := await self.store.jobs.get(found.row.id)) is None:
                 raise NotFoundError(f"job {found.row.id} has just been deleted")
             found = found._replace(row=row)
+            wanted = await self._with_interpreter(row, wanted)
             changed = self._changed(found, wanted)
             await self._check_named_machines(found, wanted, who)
             revision = Revision(
@@ -230,6 +233,18 @@ class JobUpdates:
             terms=replace(revision.terms, image_id=image),
             program=replace(revision.program, git=None),
         )
+
+    async def _with_interpreter(self, row: JobRow, wanted: JobUpdate) -> JobUpdate:
+        """Let a new command that begins with a script of the job run it as ``submit`` would."""
+        if not wanted.command or not (interpreter := interpreter_of(wanted.command[0])):
+            return wanted
+        path = os.path.normpath(os.path.join(row.program.directory, wanted.command[0]))
+        is_own = any(each.path == path for each in wanted.source or ())
+        for layer in row.layers[:-1]:
+            await self.jobs.job_layers.fs.have_index(layer)
+            view = await asyncio.to_thread(view_of, self.jobs.images, layer)
+            is_own = is_own or view.tree.lookup(os.fsencode(path)) is not None
+        return replace(wanted, command=[*interpreter, *wanted.command]) if is_own else wanted
 
     async def _with_code(self, row: JobRow, revision: Revision, wanted: JobUpdate) -> Revision:
         if wanted.image_id is None and wanted.source is None:

@@ -13,8 +13,9 @@ from hostd.sdk.projects import workspace
 from hostd.sdk.projects.options import CREDENTIAL_KEYS, KEYS, in_subdirectory
 from hostd.sdk.submission import job_options
 from hostd.sdk.submission.job_options import OPTIONS, Option
-from hostd.sdk.submission.job_script import SHELL_SUFFIXES, SUFFIXES, Script, Warn, script_position
+from hostd.sdk.submission.job_script import Script, Warn, script_position
 from hostd.sdk.units import is_utf8
+from hostd.shared.command_lines import SHELL_SUFFIXES, SUFFIXES, interpreter_of
 
 if TYPE_CHECKING:
     from hostd.sdk.image import Image
@@ -118,10 +119,7 @@ class JobDraft:
         self.values["env"] = dict(zip(variables, self.files.for_linux([*variables.values()])))
 
     def _run_script(self, script: Script) -> None:
-        interpreter: tuple[str, ...] = ()
-        if script.position == 0 and script.path.lower().endswith(SUFFIXES):
-            is_shell = script.path.lower().endswith(SHELL_SUFFIXES)
-            interpreter = ("bash",) if is_shell else ("python3", "-u")
+        interpreter = interpreter_of(script.path) if script.position == 0 else ()
         is_program = script.position == 0 and not interpreter
         is_runnable = script.converted is None and (
             not is_program or os.access(script.path, os.X_OK)

@@ -12,9 +12,8 @@ from typing import NamedTuple
 from hostd.errors import InvalidError
 from hostd.runner.text_decoding import HINT, decode, encoding_of
 from hostd.sdk.text_files import read_bytes, with_lf
+from hostd.shared.command_lines import SHELL_SUFFIXES, SUFFIXES
 
-SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
-SUFFIXES = (".py", *SHELL_SUFFIXES)
 READ_BY_SHELLS = (*SHELL_SUFFIXES, ".env")
 SCRIPT_BYTES_MAX = 4 * 2**20
 """A larger one is an installer with an archive inside: only its beginning is text."""

@@ -201,7 +201,8 @@ def _code(
 ) -> tuple[JobFiles | None, Script | None]:
     """Return the files that ``--code`` sends, and the script of the job's command."""
     from hostd.sdk.submission.job_directory import DIRECTORY, SCRIPT_DIRECTORY, JobFiles
-    from hostd.sdk.submission.job_script import SUFFIXES, find_script, script_position
+    from hostd.sdk.submission.job_script import find_script, script_position
+    from hostd.shared.command_lines import SUFFIXES
 
     if "code" not in typed:
         return None, None
