@@ -13,7 +13,6 @@ from urllib.parse import quote
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.logs import prefix
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.cli.user_code import UserCodeError, text_of
@@ -28,6 +27,7 @@ from hostd.errors import (
 )
 from hostd.sdk.api.jobs import ENDED, details, find_job, is_whole_array
 from hostd.sdk.api.replies import JobDetails
+from hostd.shared.log_prefixes import prefix
 from hostd.shared.terminal_text import harmless_output, unguarded
 
 LOGS_JOIN_S = 2.0

@@ -19,6 +19,7 @@ from hostd.cli.work_refs import find_work
 from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.api import work
 from hostd.sdk.api.jobs import find_job, is_whole_array
+from hostd.shared.log_prefixes import prefix
 from hostd.shared.terminal_text import harmless_output
 
 TAIL_DEFAULT = 100
@@ -108,19 +109,6 @@ def command(  # noqa: PLR0913 - one for each option
     elif count == tail == TAIL_MAX and not follow and not settings.quiet:
         sys.stdout.flush()
         print(f"note: these are the last {tail:,} lines; --until finds others", file=sys.stderr)
-
-
-def prefix(
-    line: Mapping[str, Any], *, task: bool, rank: bool = True, function: bool = False
-) -> str:
-    """What stands before a line: ``[7] `` for task 7 of an array, ``[rank 2] `` in a gang.
-
-    With ``function``, the name of the line's function comes first, as in ``[train, rank 2] ``.
-    """
-    parts = [line["function"]] if function and "function" in line else []
-    parts += [str(line["input"])] if task and line.get("input") is not None else []
-    parts += [f"rank {line['rank']}"] if rank and "rank" in line else []
-    return f"[{', '.join(parts)}] " if parts else ""
 
 
 def _text(settings: Settings, line: Mapping[str, Any], timestamps: bool, is_terminal: bool) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+from collections.abc import Callable
 from contextlib import aclosing, suppress
 from functools import partial
 
@@ -33,7 +34,9 @@ from hostd.errors import Error, NotFoundError
 from hostd.ids import HostId
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Lines
+from hostd.shared.log_prefixes import prefix
 from hostd.shared.terminal_text import harmless_output
+from hostd.store import Store
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000
@@ -92,6 +95,7 @@ async def _ask_leader(
     ),
 )
 async def read_logs(
+    store: Store,
     index: WorkIndex,
     log_reader: LogReader,
     builds: BuildHistory,
@@ -149,8 +153,11 @@ async def read_logs(
         # The reply begins with the first page: until then an unknown id can be told as such.
         page = await anext(pages, None)
         is_text = request.query.get("format") == "text"
+        spell: Callable[[LogLine], bytes] = line_of
+        if is_text:
+            job = await store.jobs.get(log_id)
+            spell = partial(_text_of, log_id, is_array=job is not None and bool(job.terms.array))
         response = await (_start_text(request, log_id) if is_text else start_lines(request))
-        spell = _text_of if is_text else line_of
         lines_in_turn = lines_sent = 0
         while page is not None:
             for start in range(0, len(page), LINES_AT_ONCE):
@@ -181,8 +188,8 @@ async def _start_text(request: web.Request, log_id: str) -> web.StreamResponse:
     return response
 
 
-def _text_of(line: LogLine) -> bytes:
+def _text_of(log_id: str, line: LogLine, *, is_array: bool) -> bytes:
     """Return a line without escape sequences, since a colleague may print it in a terminal."""
-    rank = "" if line.rank is msgspec.UNSET else f"[rank {line.rank}] "
-    text = _COLOURS.sub("", harmless_output(line.text))
-    return f"{rank}{text}\n".encode(errors="replace")
+    is_named = log_id.startswith("ap-") or (log_id.startswith("fc-") and line.call_id != log_id)
+    marks = prefix(msgspec.to_builtins(line), task=is_array, function=is_named)
+    return f"{_COLOURS.sub('', harmless_output(marks + line.text))}\n".encode(errors="replace")
