@@ -87,9 +87,15 @@ function commandOf(job, form) {
     const isPlain = /^[\w@%+:,./ -]+$/.test(values.command);
     words.push("--command", isPlain ? values.command : commandLine(["sh", "-c", values.command]));
   }
-  // The values may be secrets, and the shell has them more safely than its history.
-  const names = [...(values.env ?? "").matchAll(/^(?:export +)?(\w+) *=/gm)];
-  return commandLine([...words, ...names.flatMap(([, name]) => ["--env", name])]);
+  return commandLine([...words, ...variableOptions(values.env)]);
+}
+
+/**
+ * Return the options that pass typed variables by their names. The values may be secrets, and the
+ * shell has them more safely than its history.
+ */
+export function variableOptions(text = "") {
+  return [...text.matchAll(/^(?:export +)?(\w+) *=/gm)].flatMap(([, name]) => ["--env", name]);
 }
 
 /** @param {api.JobDetails} job */

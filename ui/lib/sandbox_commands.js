@@ -1,5 +1,5 @@
 // Runs one command after the other in a sandbox, and shows what each writes while it runs.
-import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { html, signal, useState } from "../vendor/preact.js";
 import { APIError, asAPIError, change, newKey, problemOf, request, toastError } from "./api.js";
 import { plain } from "./logview.js";
 
@@ -15,15 +15,26 @@ const SHELL = [
   '/bin/sh -c "$0" & wait $!',
 ].join("\n");
 
-/** @typedef {{command: string, output: string, end: string, path: string}} Run */
+/**
+ * @typedef {{command: string, output: string, end: string, path: string, isRunning: boolean}} Run
+ */
 
-/** @param {string} id @param {Run} run @param {AbortSignal} signal @param {() => void} redraw */
-async function follow(id, run, signal, redraw) {
+/** The latest commands of each sandbox. They go on while other pages are open in this tab. */
+const runsOf = signal(/** @type {Record<string, Run[]>} */ ({}));
+const redraw = () => void (runsOf.value = { ...runsOf.value });
+
+// Once the tab is closed or loaded again, nothing shows such a command, or can stop it.
+addEventListener("beforeunload", (event) => {
+  if (Object.values(runsOf.value).some((runs) => runs.at(-1)?.isRunning)) event.preventDefault();
+});
+
+/** @param {string} id @param {Run} run */
+async function follow(id, run) {
   const wanted = { id: `pr-${newKey()}`, args: ["/bin/sh", "-c", SHELL, run.command] };
   const process = await change("POST", `/sandboxes/${id}/processes`, wanted);
   run.path = `/sandboxes/${id}/processes/${process.id}`;
   redraw();
-  const response = await fetch(`/api/v1${run.path}/stdout`, { signal });
+  const response = await fetch(`/api/v1${run.path}/stdout`);
   if (!response.ok || !response.body) throw new APIError(await problemOf(response));
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let read = await reader.read(); !read.done; read = await reader.read()) {
@@ -42,22 +53,19 @@ const drawRun = ({ command, output, end }) => html`<pre class="text">
 /** @param {{id: string}} props */
 export function Commands({ id }) {
   const [typed, setTyped] = useState("");
-  const [runs, setRuns] = useState(/** @type {Run[]} */ ([]));
-  const [running, setRunning] = useState(/** @type {Run | null} */ (null));
-  const leaving = useRef(new AbortController()).current;
-  useEffect(() => () => leaving.abort(), []);
+  const runs = runsOf.value[id] ?? [];
+  const running = runs.find((run) => run.isRunning);
 
   /** @param {Event} event */
   async function submit(event) {
     event.preventDefault();
     if (running) return;
-    const run = { command: typed, output: "", end: "", path: "" };
+    const run = { command: typed, output: "", end: "", path: "", isRunning: true };
     setTyped("");
-    setRunning(run);
-    setRuns([...runs, run].slice(-COMMANDS_MAX));
-    const redraw = () => setRuns((before) => [...before]);
-    run.end = await follow(id, run, leaving.signal, redraw).catch((e) => asAPIError(e).message);
-    setRunning(null);
+    runsOf.value = { ...runsOf.value, [id]: [...runs, run].slice(-COMMANDS_MAX) };
+    run.end = await follow(id, run).catch((error) => asAPIError(error).message);
+    run.isRunning = false;
+    redraw();
   }
   const stop = () => change("POST", `${running?.path}/signal/${SIGTERM}`).catch(toastError);
   /** @param {{target: HTMLInputElement}} event */

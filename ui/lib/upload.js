@@ -41,7 +41,11 @@ const show = (news) => void (upload.value = { text: "", ...upload.peek(), ...new
 export function pickedIn(input) {
   const files = [...(input.files ?? [])];
   input.value = "";
-  return files.map((file) => ({ path: file.webkitRelativePath || file.name, file }));
+  // Chromium turns a backslash into a slash in the relative path, but not in the name.
+  return files.map((file) => ({
+    path: file.webkitRelativePath.slice(0, -file.name.length) + file.name,
+    file,
+  }));
 }
 
 /** @param {FileSystemEntry} entry @returns {Promise<Picked[]>} */
@@ -88,6 +92,9 @@ async function existingOf({ volume, folder }, picked) {
   for (const each of found.filter((file) => file.type === "directory")) {
     found = found.concat(await list(each.path.replace(/^\//, ""), "&recursive=1"));
   }
+  const folders = new Set(found.filter((file) => file.type === "directory").map(relative));
+  const clash = picked.find(({ path, file }) => file && folders.has(path));
+  if (clash) throw new Error(`${clash.path} is a folder in the volume, so no file can replace it`);
   const paths = new Set(found.map(relative));
   return picked.filter(({ path }) => paths.has(path));
 }

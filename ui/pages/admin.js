@@ -12,7 +12,7 @@ import { List, Table } from "../lib/table.js";
 
 /** @typedef {import("../lib/form.js").Form} Form */
 
-const ROLE_TEXTS = [["viewer", "viewer: looks at everything"], ["user", "user: runs code"], ["operator", "operator: looks after hosts too"], ["admin", "admin: decides who belongs here"]];
+const ROLE_TEXTS = [["viewer", "viewer: looks, and runs nothing"], ["user", "user: runs code"], ["operator", "operator: looks after hosts too"], ["admin", "admin: decides who belongs here"]];
 const RoleField = () => html`<${Field} name="role" label="Role" options=${ROLE_TEXTS} />`;
 
 /** @param {{label: string}} props */

@@ -157,3 +157,22 @@ def test_an_upload_and_a_download_go_on_after_a_break_of_the_network(tab, things
     source.unlink()
     things.host.hostctl("-y", "volume", "delete", things.name, check=True)
     one.wrong.clear()  # The browser notes the breaks.
+
+
+def test_a_picked_file_keeps_a_backslash_in_its_name(tab, things, tmp_path):
+    (tmp_path / "odd").mkdir()
+    (tmp_path / "odd" / "back\\slash").write_text("kept")
+    page = tab().open(volume := f"/volumes/{things.object('volume')}")
+    page.get_by_label("Upload a folder").set_input_files(tmp_path / "odd")
+    expect(page.get_by_text("1 uploaded")).to_be_visible()
+    listed = things.ask("GET", f"{volume}/files?recursive=1")["items"]
+    assert {each["path"].lstrip("/") for each in listed} == {"odd", "odd/back\\slash"}
+
+
+def test_a_file_with_the_name_of_a_folder_is_refused_before_the_upload(tab, things, tmp_path):
+    volume = f"/volumes/{things.object('volume')}"
+    things.ask("POST", f"{volume}/upload", {"files": [{"path": "sub", "kind": "dir"}]})
+    (tmp_path / "sub").write_text("a file")
+    page = tab().open(volume)
+    page.get_by_label("Upload files").set_input_files(tmp_path / "sub")
+    expect(page.get_by_label("Upload", exact=True)).to_contain_text("sub is a folder in the volume")

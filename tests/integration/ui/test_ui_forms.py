@@ -297,12 +297,29 @@ def test_an_error_stands_at_its_field_in_the_forms_words(tab, path, text, label,
 def test_a_variable_in_a_command_means_the_same_in_new_job_and_in_change(tab, things):
     page = tab().open("/queue")
     sizes = {"Cores": "0.1", "Memory": "0.25", "Time limit": "0.5"}
-    act(page, "New job", Command='echo "first $HOSTD_ATTEMPT"', **sizes)
+    act(page, "New job", Command='echo "$N $HOSTD_ATTEMPT"', Variables="N=first", **sizes)
     expect(page.locator(".lines")).to_contain_text("first 1")
     job = things.ask("GET", urlsplit(page.url).path)
     assert (job["cpu"], job["memory_mib"], job["time_s"]) == (0.1, 256, 1_800)
     act(page, "Change and resubmit", Command='echo "then $WORD"', Variables="WORD='a b'")
     expect(page.locator(".lines")).to_contain_text("then a b")
+
+
+def test_a_changed_command_runs_the_jobs_script_as_submit_does(tab, things, tmp_path):
+    (tmp_path / "train.py").write_text("import sys; print('given', *sys.argv[1:])")
+    job = things.host.hostctl("-q", "submit", "train.py", "1", cwd=tmp_path, check=True).stdout
+    things.wait(path := f"/jobs/{job.strip()}", "succeeded")
+    act(page := tab().open(path), "Change and resubmit", Command="train.py 2")
+    expect(page.locator(".lines")).to_contain_text("given 2")
+
+
+def test_the_downloaded_log_of_a_sweep_names_the_task_of_each_line(tab, things):
+    job = things.job(array="0-1", command=["sh", "-c", "echo task $HOSTD_ARRAY_INDEX"])
+    things.wait(job, "succeeded")
+    page = tab().open(f"{job}?tab=log")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download the log").click()
+    assert {"[0] task 0", "[1] task 1"} <= set(download.value.path().read_text().splitlines())
 
 
 def test_a_cleared_maximum_is_lifted(tab, things):

@@ -247,6 +247,8 @@ def test_a_long_command_in_a_sandbox_shows_its_output_and_is_stopped(tab, host):
     page.get_by_label("Command").fill("echo $((6 * 7)); sleep 600 | cat; echo never")
     page.keyboard.press("Enter")
     expect(page.locator(".commands pre")).to_contain_text("42")
+    for name in ("About", "Commands"):  # The command is still there after a look elsewhere.
+        page.locator("main").get_by_text(name, exact=True).click()
     page.get_by_role("button", name="Stop the command").click()
     expect(page.locator(".commands pre")).to_contain_text("status 143")
     page.get_by_label("Command").fill("cat /proc/[0-9]*/comm | grep -c sleep | sed s/^/count=/")
