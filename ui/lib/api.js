@@ -58,6 +58,8 @@ const CHANGE_TIMEOUT_MS = 3_600_000;
 /** The pauses before a change whose answer was lost is sent again. */
 const REPEAT_AFTER_MS = [300, 1_000, 2_000];
 
+export const EMPTY_REPLY = { code: "empty_reply", detail: "the host's reply has arrived empty" };
+
 /** @param {number} ms */
 export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -94,14 +96,15 @@ export async function request(method, path, body, { timeoutMs, headers, keepsNum
   }
   noteIfStale(response);
   if (!response.ok) throw new APIError(await problemOf(response));
+  // Every read has a body. Chromium has been seen to hand over a reply without it.
+  if (!text && method === "GET") throw new APIError({ ...EMPTY_REPLY, status: 0 });
   if (!text) return null;
   return keepsNumbers ? parseExactly(text) : JSON.parse(text);
 }
 
 /**
  * Parse JSON so that `JSON.stringify` writes each number as it was spelled. JavaScript's own
- * numbers
- * would turn 1.0 into 1, and round large integers.
+ * numbers would turn 1.0 into 1, and round large integers.
  * @param {string} text
  */
 export function parseExactly(text) {

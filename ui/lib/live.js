@@ -1,6 +1,6 @@
 // What pages show, kept fresh: one WebSocket says which topics changed, and what depends on them is asked for again.
 import { signal, useEffect, useState } from "../vendor/preact.js";
-import { isSignedOut, request, socketURL } from "./api.js";
+import { asAPIError, EMPTY_REPLY, isSignedOut, request, socketURL } from "./api.js";
 
 /**
  * @typedef {"state" | "work" | "metrics"} Topic
@@ -77,6 +77,8 @@ class Resource {
       const data = keep(this.shown.peek().data, await request("GET", this.path, undefined, { headers }));
       this.shown.value = { data, error: undefined, at: Date.now(), loading: false };
     } catch (error) {
+      const isEmpty = asAPIError(error).code === EMPTY_REPLY.code;
+      if (isEmpty) setTimeout(() => this.users && this.refresh(), LOOK_MS);
       // What was there stays, with its age, unless the person may no longer see it.
       this.shown.value = { ...this.shown.peek(), ...(isRefusal(error) && { data: undefined }), error, loading: false };
     }

@@ -176,6 +176,13 @@ def test_a_page_that_lost_its_host_says_so_and_goes_on_later(tab):
     one.wrong.clear()  # the browser notes each refusal
 
 
+def test_a_reply_that_arrives_empty_is_asked_for_again(tab):
+    one = tab()
+    one.page.route_web_socket(re.compile("/api/v1/live$"), lambda _: None)  # No news comes.
+    one.page.route("**/api/v1/secrets", lambda route: route.fulfill(body=""), times=1)
+    expect(one.open("/secrets").get_by_role("cell", name="openai")).to_be_visible()
+
+
 def test_a_link_works_once_and_strangers_see_the_login(browser, host):
     link = host.client().request("POST", "/api/v1/session/links", {})
     base = f"http://{host.client().request('GET', '/api/v1/status')['listen']}"
