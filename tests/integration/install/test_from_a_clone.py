@@ -20,6 +20,7 @@ from tests.support.lab_machines import (
     packages_of,
     services_of,
 )
+from tests.support.manual_examples import blocks_of
 
 # Each test sets up whole machines, and one runs make test there, so they cost as much as a VM.
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.vm, pytest.mark.timeout(7_200)]
@@ -42,6 +43,13 @@ def install_as_the_readme_says(machine):
     """Run the README's first block for a lab, and return what it has printed."""
     section = (ROOT / "README.md").read_text().partition("## Install it in a lab")[2]
     return in_clone(machine, re.search(r"(?s)```sh\n(.*?)```", section)[1])
+
+
+def let_people_in_as_the_guide_says(machine):
+    """Add the guide's settings to what the README has installed, and return Alice's invitation."""
+    settings = blocks_of("admin/set-up-a-lab", "## Let people in")[0].code
+    machine.run(f"cat >> /etc/hostd/hostd.toml <<'END'\n{settings}END")
+    return machine.run("systemctl restart hostd && hostctl user invite --laptop alice").stdout
 
 
 def check_main_job(machine):
@@ -68,8 +76,8 @@ def test_old_system_gets_the_locked_runtime_a_second_person_and_a_second_host():
         first.run("useradd -m ada; echo 'ada ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ada")
         first.run(f"chown -R ada: {CLONE}")
         check_demo(first, user="ada")
-        said = install_as_the_readme_says(first)
-        assert "hello from a container" in said
+        assert "hello from a container" in install_as_the_readme_says(first)
+        said = let_people_in_as_the_guide_says(first)
         assert services_of(first) - services == {"hostd.service"}
         check_locked_libraries(first)
         check_main_job(first)
