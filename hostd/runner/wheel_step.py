@@ -10,6 +10,7 @@ from __future__ import annotations
 import compileall
 import contextlib
 import csv
+import functools
 import gc
 import glob
 import hashlib
@@ -25,6 +26,7 @@ import sys
 import time
 import zipfile
 from importlib import import_module
+from types import SimpleNamespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,6 +49,7 @@ _CHANGE_BYTECODE = (
 )
 _PIP_ELSEWHERE = ("target_dir", "root_path", "prefix_path", "use_user_site", "dry_run")
 _WHEEL_TAGS = re.compile(r"-([\w.]+)-([\w.]+)\.whl$")
+_ONLY_FOR_AN_EXTRA = re.compile(r"""[^;@]+; *extra *== *(["'])\w[\w.-]*\1""")
 _UV_ELSEWHERE = re.compile(
     r"(-[np].*|--(target|prefix|python|link-mode|no-cache|cache-dir|no-compile|dry-run)(=.*)?"
     r"|--no-(cache-dir|compile-bytecode|build-isolation.*))"
@@ -241,8 +244,9 @@ class Pip:
         self._prepare.unpack_url = self.unpack
         self._is_reported = bool(getattr(options, "json_report_file", None))
         self._prepare.RequirementPreparer._fetch_metadata_only = lambda *given: self.fetch(*given)
-        with contextlib.suppress(ImportError, AttributeError):
-            skip_foreign_wheels()
+        for shortcut in (skip_foreign_wheels, skip_unused_extras, remember_lookups):
+            with contextlib.suppress(ImportError, AttributeError):  # This pip has other parts.
+                shortcut()
         try:
             status = self._run(command, options, args)
         except Exception as error:
@@ -376,6 +380,46 @@ def skip_foreign_wheels() -> None:
 
     link.from_json = skipping(link.from_json, "url")
     link.from_element = skipping(link.from_element, "href")
+
+
+def skip_unused_extras() -> None:
+    """Keep pip from parsing the requirements of extras when it asks for none.
+
+    They are most of a large package's requirements, and parsing them takes Debian 12's pip a
+    quarter of its time.
+    """
+    kind = import_module("pip._internal.metadata.importlib._dists").Distribution
+    dependencies = kind.iter_dependencies
+
+    def needed(dist: Any, extras: Any = ()) -> Any:
+        if extras:
+            return dependencies(dist, extras)
+        lines = dist.metadata.get_all("Requires-Dist", [])
+        kept = [line for line in lines if not _ONLY_FOR_AN_EXTRA.fullmatch(line)]
+        return dependencies(SimpleNamespace(metadata=SimpleNamespace(get_all=lambda *_: kept)))
+
+    kind.iter_dependencies = needed
+
+
+def remember_lookups() -> None:
+    """Let pip list the supported tags once, and read each installed package's name once.
+
+    Before version 24.2, it does both again for every package that it installs.
+    """
+    factory: Any = import_module("pip._internal.resolution.resolvelib.factory")
+    factory.get_supported = functools.lru_cache(None)(factory.get_supported)
+    finder: Any = import_module("pip._internal.metadata.importlib._envs")
+    read_name, names = finder.get_dist_name, {}
+
+    def name_of(dist: Any) -> Any:
+        place = str(finder.get_info_location(dist))
+        if not place.endswith(".dist-info"):  # Only such a directory is named after its package.
+            return read_name(dist)
+        if place not in names:
+            names[place] = read_name(dist)
+        return names[place]
+
+    finder.get_dist_name = name_of
 
 
 def complete_record(path: str, files: list[str], bytecode: list[str]) -> None:

@@ -252,8 +252,8 @@ class Installation:
         if self._new or self._has_taken_files:
             await asyncio.to_thread(self._wheels.images.cas.sync)
         note = self._wheels.layers.note
-        # Those that were found too: an entry lasts for a time after its last use.
-        await asyncio.gather(*(note(entry.image, [key]) for key, entry in self._entries.items()))
+        # ``Layers.find`` has recorded the use of the other entries.
+        await asyncio.gather(*(note(self._entries[key].image, [key]) for key in self._new))
         return tree
 
     def _complete(self, tree: Tree) -> Tree:
