@@ -521,10 +521,36 @@ def linked_archives(cache: str, folders: Iterable[str]) -> dict[str, str]:
     archives = {}
     for folder in sorted({os.path.realpath(each) for each in folders}):
         for metadata in sorted(glob.glob(glob.escape(folder) + "/*.dist-info/METADATA")):
-            cached = os.path.realpath(metadata)
-            if cached.startswith(cache + "/"):
+            if cached := linked_file(cache, metadata):
                 archives[os.path.dirname(metadata)] = os.path.dirname(os.path.dirname(cached))
     return archives
+
+
+def linked_file(cache: str, path: str) -> str | None:
+    """Return the real path of the file or directory in uv's cache to which a link points."""
+    try:
+        folder, name = os.path.split(os.path.join(os.path.dirname(path), os.readlink(path)))
+    except OSError:
+        return None
+    target = os.path.join(_real_folder(folder), name)
+    return target if target.startswith(cache + "/") else None
+
+
+_real_folder = functools.lru_cache(None)(os.path.realpath)
+
+
+def cache_folders(cache: str, kind: str, places: Iterable[str]) -> list[str]:
+    """Return the directories of uv's cache that hold one subdirectory for each package."""
+    return [path for at in places for path in glob.glob(f"{glob.escape(cache)}/{kind}-v*/{at}")]
+
+
+def package_entries(folders: Iterable[str], package: str) -> list[str]:
+    """Return the paths of what these directories hold for one package."""
+    found = []
+    for folder in folders:
+        with contextlib.suppress(OSError):
+            found += [each.path for each in os.scandir(f"{folder}/{package}")]
+    return found
 
 
 def project_of(info: str) -> str:
@@ -532,13 +558,11 @@ def project_of(info: str) -> str:
     return os.path.basename(info).split("-")[0]
 
 
-def is_published(cache: str, name: str, archive: str) -> bool:
+def is_published(cache: str, folders: Iterable[str], name: str, archive: str) -> bool:
     """Return whether uv has a package from an index or an address, and has not built it."""
     # This program runs as a single file, so it cannot import project/locks.py.
-    project = re.sub(r"[-_.]+", "-", name).lower()
-    places = ("pypi", "index/*", "url/*")
-    links = [path for at in places for path in glob.glob(f"{cache}/wheels-v*/{at}/{project}/*")]
-    return archive in map(os.path.realpath, links)
+    links = package_entries(folders, re.sub(r"[-_.]+", "-", name).lower())
+    return any(linked_file(cache, each) == archive for each in links)
 
 
 def take_archives(daemon: Daemon, cache: str, archives: dict[str, str]) -> dict[str, str]:
@@ -547,9 +571,10 @@ def take_archives(daemon: Daemon, cache: str, archives: dict[str, str]) -> dict[
     Each name is noted beside uv's cache, so that no later step has the wheel read again.
     """
     notes = {}
+    published = cache_folders(cache, "wheels", ("pypi", "index/*", "url/*"))
     for info, archive in archives.items():
         name = project_of(info)
-        if is_published(cache, name, archive):
+        if is_published(cache, published, name, archive):
             notes[info] = note_of(cache, archive)
         else:
             say(
@@ -601,8 +626,7 @@ def copy_links(cache: str, folder: str, paths: Iterable[str]) -> None:
     """Replace the links into uv's cache among a wheel's paths by copies, and compile modules."""
     for each in paths:
         path = os.path.join(folder, each)
-        if os.path.islink(path) and os.path.realpath(path).startswith(cache + "/"):
-            source = os.path.realpath(path)
+        if source := linked_file(cache, path):
             os.unlink(path)
             shutil.copy(source, path)
         if path.endswith(".py") and os.path.normpath(path).startswith(folder + "/"):

@@ -25,7 +25,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.errors import BlobError, NotFoundError
-from hostd.fs.image import ImageManifest, ImageStore, manifest_text
+from hostd.fs.image import TREE_ENTRIES_MAX, ImageManifest, ImageStore, manifest_text
 from hostd.fs.tree import Node, Tree
 from hostd.fs.versions.patches import Patch, Patches
 from hostd.fs.versions.patching import ROW_BYTES_MIN, check_patch, patched_bytes_max, with_patch
@@ -41,6 +41,7 @@ from hostd.fs.versions.tree_changes import (
     selection,
     without,
 )
+from hostd.idle.caches import ExpiringCache
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
 
@@ -75,6 +76,8 @@ class Extender:
         self._hard_links = lru_cache(8)(self._find_hard_links)
         self._recent_file = images.root / "recent-large-steps"
         self._lock = threading.Lock()
+        self._last_large = ExpiringCache[ImageId, Tree](self._lock)
+        """The tree of the last large change. The next one probably shares its wheels' nodes."""
 
     def save(
         self, tree: Tree, config: ImageConfig, parent: ImageId, *, python: str | None = None
@@ -100,6 +103,11 @@ class Extender:
             image = self._images.save_manifest(replace(manifest, config=config, python=python))
         if is_large:
             self._note_recent(image, origin)
+            fits = self._images.manifest(image).entries <= TREE_ENTRIES_MAX
+            with self._lock:
+                self._last_large.clear()
+                if fits:
+                    self._last_large[image] = tree
         return Saved(image, origin)
 
     def _extend(self, origin: ImageId, tree: Tree, changes: TreeChanges) -> ImageManifest | None:
@@ -210,10 +218,12 @@ class Extender:
 
     def _extend_similar(self, tree: Tree) -> tuple[ImageManifest, ImageId] | None:
         """Describe a tree by a recent image whose index holds nothing else, and name that image."""
+        with self._lock:
+            known = dict(self._last_large)
         candidates = (each for each in self._recent() if self._may_be_within(each, tree))
         for image in itertools.islice(candidates, COMPARED_MAX):
             with suppress(NotFoundError, BlobError):
-                changes = compare(self._images.tree(image).root, tree.root)
+                changes = compare((known.get(image) or self._images.tree(image)).root, tree.root)
                 if (manifest := self._extend(image, tree, changes)) is not None:
                     return manifest, image
         return None

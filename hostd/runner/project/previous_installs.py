@@ -39,6 +39,7 @@ CONTEXTS_MAX = 8
 _CHANGE = re.compile(r"(?m)^ ([-+~]) ([\w.-]+)(?:==(\S+)$)?")
 _CACHED = re.compile(r"(?m)^DEBUG Registry requirement already cached: ([\w.-]+)==(\S+)$")
 _ABI = re.compile(r"(?m)^Tag: \w+-(\w+)-")
+_INDEXES = ("pypi", "index/*")
 _NO_PACKAGE = "hostd-installs-no-package"
 _DESCRIBE_PYTHON = "import site; print(*site.getsitepackages(), sep='\\n')"
 
@@ -92,6 +93,8 @@ class PreviousInstalls:
         python = command[command.index("-p") + 1] if "-p" in command else ""
         context = (parent, step.plan["tool"], command[:2], python, variables)
         self._directory = Path(f"{self._cache}-installs", _digest(context))
+        self._source_folders: list[str] = []
+        self._wheel_folders: list[str] = []
 
     @staticmethod
     def can_serve(step: Step, command: Sequence[str]) -> bool:
@@ -160,11 +163,17 @@ class PreviousInstalls:
         planned = _changes(output)
         replaced = {each.name for each in planned if each.sign != "+"}
         kept = {}
+        self._find_folders()
         for name, version in sorted(_CACHED.findall(output)):
             change = _Change("+", name, version)
             if change in planned and name not in replaced and (record := self._usable(change)):
                 kept[change] = record
         return planned, kept
+
+    def _find_folders(self) -> None:
+        """Look for the indexes in uv's cache, to which each run of uv may add one."""
+        self._source_folders = wheel_step.cache_folders(self._cache, "sdists", _INDEXES)
+        self._wheel_folders = wheel_step.cache_folders(self._cache, "wheels", _INDEXES)
 
     def _usable(self, change: _Change) -> _Record | None:
         """Return the record of a package, if the store has its wheel and nothing is in its way."""
@@ -186,13 +195,14 @@ class PreviousInstalls:
         uv names only the version that it takes from its cache. That does not tell the wheels of two
         indexes apart, or a published wheel from one that uv has built.
         """
-        name, version = glob.escape(change.name), glob.escape(change.version)
-        found = []
-        for index in ("pypi", "index/*"):
-            if glob.glob(f"{self._cache}/sdists-v*/{index}/{name}/{version}"):
-                return []
-            found += glob.glob(f"{self._cache}/wheels-v*/{index}/{name}/{version}-*")
-        entries = list(filter(os.path.islink, found))
+        sources = wheel_step.package_entries(self._source_folders, change.name)
+        if change.version in map(os.path.basename, sources):
+            return []
+        entries = [
+            each
+            for each in wheel_step.package_entries(self._wheel_folders, change.name)
+            if os.path.basename(each).startswith(f"{change.version}-") and os.path.islink(each)
+        ]
         if len(entries) == 1:
             return entries
         abis = [set(_ABI.findall(_metadata(each, "WHEEL"))) for each in entries]
@@ -205,6 +215,7 @@ class PreviousInstalls:
 
     def _record(self, changes: Iterable[_Change]) -> None:
         """Keep records of the large wheels that uv has just linked."""
+        self._find_folders()
         added = [each for each in changes if each.sign == "+" and each.version]
         entries = [entry for each in added for entry in self._cache_entries(each)]
         large = [each for each in entries if _metadata(each, "RECORD").count("\n") >= FILES_MIN]
