@@ -66,6 +66,10 @@ def copy_base_image(data_dir: Path, *, is_whole: bool = False) -> tuple[str, Ima
         data_dir.mkdir(parents=True, exist_ok=True)
         for name in ("cas", "images"):
             subprocess.run(["cp", "-al", str(kept / name), str(data_dir / name)], check=True)
+        # A daemon appends to this file. Through a link, each would load the stamps of all others.
+        if (stamps := data_dir / "cas/verified").exists():
+            stamps.unlink()
+            shutil.copy(kept / "cas/verified", stamps)
     return base.recipe_key(), ImageId((kept / "id").read_text())
 
 
