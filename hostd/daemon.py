@@ -350,14 +350,24 @@ def _parser(chosen: str) -> argparse.ArgumentParser:
     return parser
 
 
+def import_daemon() -> None:
+    """Import all that ``hostd agent`` runs."""
+    from hostd.idle.imports import without_annotations
+
+    with without_annotations():
+        import_module("hostd.running")
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point of ``hostd``."""
     words = sys.argv[1:] if argv is None else argv
     if "--version" in words:
         # The installer of every release asks this to find out whether a new version can start.
-        import_module("hostd.running")
+        import_daemon()
     chosen = next((word for word in words if not word.startswith("-")), "")
     arguments: dict[str, Any] = vars(_parser(chosen).parse_args(words))
+    if chosen == "agent":
+        import_daemon()
     keys = known_keys()
     flags = {key: value for key, value in arguments.items() if key in keys}
     if chosen in ("agent", "doctor", "restore", "export"):

@@ -12,7 +12,6 @@ import resource
 import signal
 import socket
 import sys
-from importlib import import_module
 from pathlib import Path
 
 from hostd import daemon
@@ -56,7 +55,7 @@ def take_surroundings_of(pid):
 def main():
     # After Ctrl-C, the tests still need the exit statuses and restarts to clean up.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    import_module("hostd.running")
+    daemon.import_daemon()
     gc.freeze()
     request, (stdout, stderr, replies) = next_request()
     take_surroundings_of(request["model"])
