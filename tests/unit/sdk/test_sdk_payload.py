@@ -10,6 +10,7 @@ import subprocess
 import sys
 import traceback
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import cloudpickle
@@ -48,7 +49,10 @@ def test_a_class_of_the_main_program_goes_by_value_beside_large_data(
     kind: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = type("Own", (), {"__module__": "__main__", "size": 7})
-    monkeypatch.setattr(sys.modules["__main__"], "Own", own, raising=False)
+    # This is a prompt. The real main program goes by name once any test has run an app.
+    prompt = ModuleType("__main__")
+    prompt.Own = own
+    monkeypatch.setitem(sys.modules, "__main__", prompt)
     data = kind(b"x" * 2**20)
     alone = payload.pack_input(describe, (data,), {})
     whole = payload.pack_input(describe, (data, own()), {})
