@@ -982,7 +982,8 @@ write_file_keeping_changes() {
 
 await_ready() {
     waited=0
-    until "$prefix/current/bin/hostctl" -q status >/dev/null 2>&1; do
+    # The command prints the status of a daemon that answers, even if it then fails for lack of a leader.
+    until [ -n "$("$prefix/current/bin/hostctl" -q status 2>/dev/null)" ]; do
         if [ "$waited" -ge "$READY_WAIT_S" ]; then
             journalctl -u hostd.service -n 20 --no-pager >&2 || true
             die 6 "the service did not answer within $READY_WAIT_S s" "journalctl -u hostd.service"

@@ -11,7 +11,7 @@ from hostd.cli.lab_summary import Lines, summary
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, size
-from hostd.errors import Error
+from hostd.errors import Error, NotFoundError, PermissionDeniedError, VersionMismatchError
 from hostd.sdk.api import API, routes
 
 LEADER_TIMEOUT_S = 3.0
@@ -21,7 +21,10 @@ LEADER_TIMEOUT_S = 3.0
 @click.command(cls=Command)
 @click.pass_obj
 def command(settings: Settings) -> None:
-    """Show free GPUs, the queue, your work and the host's health."""
+    """Show free GPUs, the queue, your work and the host's health.
+
+    If no leader answers, it shows the host's own part and then fails.
+    """
     record = settings.api.call(routes.show_status())
     lines: Lines = [
         ("host", record["host_id"]),
@@ -38,6 +41,7 @@ def command(settings: Settings) -> None:
     ]
     settings.client().accepts_older_lab = False  # Only the host's own status is read from any lab.
     leader, fields = API(settings.client(), LEADER_TIMEOUT_S), dict[str, Any]()
+    failure: Error | None = None
     try:
         fields, first = summary(leader)
         lines[:0] = first
@@ -45,6 +49,9 @@ def command(settings: Settings) -> None:
     except Error as error:
         lines.append(("apps", f"not known: {error.text}"))
         answer = None
+        # These refusals come from a lab that works.
+        if not isinstance(error, (NotFoundError, PermissionDeniedError, VersionMismatchError)):
+            failure = error
     if answer is not None:
         fields["problems"] = answer["items"]
         failing = [
@@ -54,6 +61,8 @@ def command(settings: Settings) -> None:
         lines += failing or [("apps", "no crash loop, no failing or late schedule")]
         lines += _copies(leader, fields)
     print_record(settings, {"id": record["host_id"], **record, **fields}, lines)
+    if failure is not None:
+        raise failure
 
 
 def _copies(leader: API, fields: dict[str, Any]) -> Lines:

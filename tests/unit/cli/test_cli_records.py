@@ -8,7 +8,7 @@ import pytest
 
 from hostd import __version__
 from hostd.cli.group import run_command_line
-from hostd.errors import ConflictError
+from hostd.errors import ConflictError, ConnectionError
 from hostd.model import (
     AppInfo,
     CallInfo,
@@ -249,6 +249,17 @@ def test_refusals_of_the_host_become_messages_and_statuses(hostctl, command, sta
     code, out, err = hostctl(*command.split())
     assert (code, out) == (status, "")
     assert err.startswith(said)
+
+
+def test_status_shows_the_host_and_fails_without_a_leader(api, hostctl, monkeypatch):
+    no_leader = ConnectionError("host gpu01 reaches no leader", no_leader=True)
+    monkeypatch.setitem(api.replies, "GET /api/v1/cluster/policy", no_leader)
+    status, out, err = hostctl("status")
+    assert status == ConnectionError.exit_status
+    assert "24 GiB memory" in out
+    assert "reaches no leader" in err
+    # The installer takes this output as the sign that the daemon runs.
+    assert "ho-1" in hostctl("-q", "status")[1]
 
 
 def test_quiet_leaves_the_hint_out(hostctl):
