@@ -61,6 +61,7 @@ class Content:
 
     def __init__(self, state: State) -> None:
         self._state = state
+        self._signed_source: SignedSource | None = None
         attach(state.data / "cas", state.config.fs.directory_list())
         self.cas = CAS(state.data / "cas")
         self.cas.disks.conditions = lambda: state.cluster.conditions.get(state.host_id, ())
@@ -141,7 +142,7 @@ class Content:
         own = blob_sources(config)
         if peers.is_guest:
             site, lab = sources_of(peers, crossings=Crossings(peers, self.fetcher))
-            bucket = SignedSource(peers)
+            bucket = self._signed_source = SignedSource(peers)
             self._state.stack.push_async_callback(bucket.close)
             self.fetcher.sources = [*own, site, bucket, lab, ExternalSource(peers)]
         else:
@@ -149,6 +150,10 @@ class Content:
             self.fetcher.sources = [*own, *hosts, *self._buckets()]
             ExternalReads([*own, *self._buckets()], config.fs.fetch_timeout_s).offer(peers)
             offer_addresses(peers, self.bucket.signed_address if self.bucket else None)
+
+    def bucket_problem(self) -> str:
+        """Return why this guest cannot read the lab's bucket, or nothing."""
+        return "" if self._signed_source is None else self._signed_source.problem
 
     def _buckets(self) -> list[BlobSource]:
         return [] if self.bucket is None else [self.bucket]

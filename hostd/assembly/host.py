@@ -280,6 +280,7 @@ class Host:
         self.reporter.longest_loop_pause_s = self.loop_pauses.longest_recent_s
         self.reporter.history_version = state.history.version
         self.reporter.conditions = self.health.conditions
+        self.reporter.bucket_problem = content.bucket_problem
         self.reporter.gpu_hand_uses = lambda: self.gpus.by_hand
         self.reporter.desktop_cpu = config.runtime.desktop_cpu
         self.reporter.desktop_memory_mib = config.runtime.desktop_memory_mib

@@ -117,6 +117,10 @@ def show_host(settings: Settings, host: str) -> None:
         lines.append(("users", ", ".join(record["users"]) or "all"))
     if record.get("why_unreachable"):
         lines.append(("unreachable", record["why_unreachable"]))
+    if record.get("bucket_problem"):
+        lines.append(
+            ("bucket", f"cannot be read, so the lab sends all: {record['bucket_problem']}")
+        )
     print_record(settings, record, lines)
 
 

@@ -294,6 +294,8 @@ class HostInfo(Reply, frozen=True, kw_only=True):
     """Of a rented machine: the users and groups whose work it may run; empty: all."""
     why_unreachable: str = ""
     """Of a rented machine that is not connected: what the leader's SSH connection has met."""
+    bucket_problem: str = ""
+    """Of a guest: why its last read of the lab's bucket has failed."""
 
 
 class HostChange(Record, frozen=True, kw_only=True):

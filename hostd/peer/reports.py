@@ -101,6 +101,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     architecture: str = ""
     emulates: tuple[str, ...] = ()
     """The other architectures whose programs run there."""
+    bucket_problem: str = ""
+    """Why a guest's last read of the lab's bucket has failed."""
 
 
 class Reporter:
@@ -137,6 +139,7 @@ class Reporter:
         self.exited: Callable[[], Sequence[ExitedAttempt]] = tuple
         self.unsent_bytes: Callable[[], int] = int
         self.history_version: Callable[[], int] = int
+        self.bucket_problem: Callable[[], str] = str
         self.hear_leader: Callable[[HostId, Sequence[str]], None] = lambda *_: None
         self._allocations = allocations
         limits = limits or LimitsConfig()
@@ -200,6 +203,7 @@ class Reporter:
             volume_waits=self.volume_waits() if with_allocations else {},
             architecture=architectures.own(),
             emulates=self._emulates,
+            bucket_problem=self.bucket_problem(),
         )
 
     def offer(self, peers: Peers) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import re
 import time
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
@@ -40,6 +41,9 @@ CONNECT_S, SILENCE_S = 2.0, 4.0
 PAUSE_S: Final = 300.0
 """A guest asks only the lab for so long after the bucket has failed, or if there is none."""
 _NOT_THERE: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE)
+_ERROR_CODE: Final = re.compile(rb"<Code>(\w{1,60})</Code>")
+_ERROR_BYTES_MAX: Final = 1_024
+"""S3 names the code at the beginning of its error. The rest may repeat the signed address."""
 
 Signer = Callable[[Digest, int], str | None]
 """Returns an address of a blob that is valid for so many seconds, or None for a NAS. It blocks."""
@@ -80,6 +84,8 @@ class SignedSource:
         self._peers = peers
         self._session: aiohttp.ClientSession | None = None
         self._paused_until_s = 0.0
+        self.problem = ""
+        """Why the last read of the bucket has failed. This is empty if it has not."""
 
     async def close(self) -> None:
         """End the connections to the bucket."""
@@ -122,10 +128,10 @@ class SignedSource:
         except ConnectionError, TimeoutError:
             return []  # That says nothing about the bucket.
         except Error as error:
-            self._pause(str(error))
+            self._pause(f"the lab signs no address: {error}")
             return []
         if not answer.urls:
-            self._pause("the lab has no bucket")
+            self._pause("")
         return answer.urls
 
     async def _read(self, url: str, sink: Sink, offset: int, length: int | None) -> bool:
@@ -136,21 +142,22 @@ class SignedSource:
         last = offset + length - 1 if length else ""
         headers = {"Range": f"bytes={offset}-{last}"} if is_range else {}
         expected = HTTPStatus.PARTIAL_CONTENT if is_range else HTTPStatus.OK
+        address = URL(url, encoded=True)
         try:
-            request = self._client().get(
-                URL(url, encoded=True), headers=headers, allow_redirects=False
-            )
+            request = self._client().get(address, headers=headers, allow_redirects=False)
             async with request as answer:
                 if answer.status == expected:
                     if length is None and answer.content_length is not None:
                         announce_size(sink, answer.content_length)
                     async for piece in answer.content.iter_any():
                         sink.write(piece)
-                    return True
-                if answer.status not in _NOT_THERE:
-                    self._pause(f"it answered with status {answer.status}")
+                elif answer.status not in _NOT_THERE:
+                    self._pause(f"{address.host} {await _refusal_in(answer)}")
+                if not self._is_paused():
+                    self.problem = ""
+                return answer.status == expected
         except (aiohttp.ClientError, builtins.TimeoutError) as error:
-            self._pause(type(error).__name__)  # The error's text may hold the signed address.
+            self._pause(f"{address.host} {_failure_in(error)}")
         return False
 
     def _client(self) -> aiohttp.ClientSession:
@@ -167,7 +174,35 @@ class SignedSource:
     def _is_paused(self) -> bool:
         return time.monotonic() < self._paused_until_s
 
-    def _pause(self, why: str) -> None:
+    def _pause(self, problem: str) -> None:
+        """Ask only the lab for a while. A lab that has no bucket has no problem."""
         if not self._is_paused():
+            why = problem or "the lab has no bucket"
             log.info("content comes through the lab, not from its bucket", why=why)
+            self.problem = problem
             self._paused_until_s = time.monotonic() + PAUSE_S
+
+
+async def _refusal_in(answer: aiohttp.ClientResponse) -> str:
+    """Describe an answer by its status and by the code in its body, such as ``AccessDenied``."""
+    try:
+        body = await answer.content.readexactly(_ERROR_BYTES_MAX)
+    except asyncio.IncompleteReadError as short:
+        body = short.partial
+    code = f" ({found[1].decode()})" if (found := _ERROR_CODE.search(body)) else ""
+    return f"answered with status {answer.status}{code}"
+
+
+def _failure_in(error: Exception) -> str:
+    """Describe a failed request without the error's own text, which may hold the signed address."""
+    match error:
+        case aiohttp.ClientConnectorDNSError():
+            return "is a name that the guest cannot resolve"
+        case aiohttp.ClientConnectorCertificateError():
+            return "has a certificate that the guest does not trust"
+        case aiohttp.ClientConnectorError() | aiohttp.ConnectionTimeoutError():
+            return "cannot be reached from there"
+        case builtins.TimeoutError():
+            return f"was silent for {SILENCE_S:.0f} s"
+        case _:
+            return f"broke its answer off ({type(error).__name__})"

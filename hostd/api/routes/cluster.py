@@ -23,6 +23,7 @@ from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.config import Config
 from hostd.control.hosts import cluster_check
 from hostd.control.hosts.conditions import condition_findings
+from hostd.control.hosts.hosts import Hosts
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.settings.catalog import SWITCHES, shown_in_events
 from hostd.control.settings.follower import SettingsFollower
@@ -104,6 +105,7 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
     clock: Clock,
     cluster: Cluster,
     cloud_pools: CloudPools,
+    hosts: Hosts,
     content_check: ContentCheck,
     backups: Backups,
     bucket: ExternalMonitor,
@@ -127,6 +129,7 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
             is_fresh="fresh" in request.query, with_paths=with_paths
         )
         found += condition_findings(cluster)
+        found += hosts.bucket_findings()
         found += await settings.findings()
         found += pause_findings(store)
         found.append(finding(await backups.show(), clock.wall_us()))

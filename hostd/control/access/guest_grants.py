@@ -182,6 +182,7 @@ class GuestGrants:
             architecture=report.architecture if report.architecture in OF_HOSTS else "",
             emulates=(),
             conditions=(),  # Their texts would reach the admins' alerts.
+            bucket_problem=" ".join(report.bucket_problem[:200].split()),
             limits={**{key: max(most, 0) for key, most in report.limits.items()}, "build_steps": 0},
             allocations=[each.held for each in grants.values() if not each.has_ended],
         )

@@ -19,7 +19,7 @@ from hostd.errors import ConflictError
 from hostd.functions.attempt_log import AttemptRecords
 from hostd.ids import HostId, is_guest
 from hostd.jobs.controller import JobController
-from hostd.model import HostChange, HostInfo
+from hostd.model import DoctorCheck, HostChange, HostInfo
 from hostd.peer import Cluster
 from hostd.runtime.volumes.live.requests import age_text
 from hostd.store import EMPTIED, DropToken, HostRow, LabelHost, SetHostState, Store
@@ -73,7 +73,23 @@ class Hosts:
             version=__version__ if is_connected else other_release,
             users=list(row.rental.users) if row.rental is not None else None,
             why_unreachable=why_unreachable,
+            bucket_problem=self.metrics.bucket_problem(row.id),
         )
+
+    def bucket_findings(self) -> list[DoctorCheck]:
+        """Return a line of ``cluster check`` for each guest that cannot read the lab's bucket."""
+        return [
+            DoctorCheck(
+                id="guest-bucket",
+                status="warn",
+                found=f"guest {row.name} cannot read the lab's bucket: {problem}",
+                why="all content that it needs crosses the lab's uplink",
+                fix="let the guest reach that address, and let the bucket's policy allow reads from"
+                " there; the guest tries again within five minutes, when it needs content",
+            )
+            for row in self.cluster.hosts.values()
+            if (problem := self.metrics.bucket_problem(row.id))
+        ]
 
     async def change(self, ref: str, wanted: HostChange) -> HostInfo:
         """Cordon, drain, let go, take back or label a host."""

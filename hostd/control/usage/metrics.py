@@ -147,6 +147,11 @@ class Metrics:
             return None
         return HostUsage(**{name: getattr(found, name) for name in HostUsage.__struct_fields__})
 
+    def bucket_problem(self, host_id: HostId) -> str:
+        """Return why a guest says that it cannot read the lab's bucket, or nothing."""
+        found = self._hosts.get(host_id)
+        return "" if found is None else found.bucket_problem
+
     def history(self, span: str) -> MetricsHistory:
         """The samples of ``15m`` or ``24h``, column by column.
 

@@ -75,6 +75,20 @@ async def test_what_the_bucket_does_not_deliver_comes_from_the_lab(tmp_path, buc
         assert len(bucket.requests) == (3 if fault == "lacking" else 1)
 
 
+def problem_of(guest):
+    return guest.fetcher.sources[1].problem
+
+
+async def test_a_guest_knows_why_the_bucket_refuses_until_it_reads_again(tmp_path, bucket):
+    async with lab_and_guest(tmp_path, ADDRESS, bucket.url) as (lab, guest):
+        with bucket.being("refusing"):
+            await guest.fetcher.fetch(put(lab, bucket, 9_000))
+        assert problem_of(guest) == "127.0.0.1 answered with status 503 (ServiceUnavailable)"
+        guest.fetcher.sources[1]._paused_until_s = 0
+        await guest.fetcher.fetch(put(lab, bucket, 9_000))
+        assert problem_of(guest) == ""
+
+
 async def test_a_guest_that_cannot_reach_the_bucket_reads_from_the_lab(tmp_path):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -82,6 +96,7 @@ async def test_a_guest_that_cannot_reach_the_bucket_reads_from_the_lab(tmp_path)
         async with lab_and_guest(tmp_path, ADDRESS, endpoint) as (lab, guest):
             await guest.fetcher.fetch(name := lab.cas.put_bytes(b"content"))
             assert guest.cas.read(name) == b"content"
+            assert problem_of(guest) == "127.0.0.1 cannot be reached from there"
 
 
 async def test_an_address_is_for_one_object_and_five_minutes_and_hides_the_key(tmp_path, bucket):
@@ -99,3 +114,5 @@ async def test_a_nas_has_no_addresses(tmp_path):
     async with lab_and_guest(tmp_path, str(tmp_path / "nas")) as (lab, guest):
         answer = await guest.peers.request(lab.id, SIGN, Blobs([digest("ab" * 32)]), Addresses)
         assert answer.urls == []
+        await guest.fetcher.fetch(lab.cas.put_bytes(b"content"))
+        assert problem_of(guest) == ""
