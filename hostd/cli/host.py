@@ -16,6 +16,7 @@ from hostd.cli.output import Columns, Item, print_list, print_notes, print_recor
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, moment, plain, size
 from hostd.errors import from_problem
+from hostd.sdk.api import routes
 
 COLUMNS: Columns = (
     ("HOST", lambda item: item["id"]),
@@ -215,6 +216,20 @@ def access(settings: Settings) -> None:
     print(f"export HOSTD_TOKEN={record['token']}")
 
 
+@command.command("key")
+@click.pass_obj
+def show_key(settings: Settings) -> None:
+    """Print the lab's public SSH key, with which `host add` logs in.
+
+    Give it to a provider before you rent a machine, or add it to a user's authorized_keys.
+    """
+    record = settings.api.call(routes.show_lab_key())
+    if settings.output == "table":
+        print(record["public_key"])
+    else:
+        print_record(settings, {"id": record["public_key"], **record}, [])
+
+
 @command.command("add")
 @click.argument("machine", metavar="USER@MACHINE")
 @click.option(
@@ -251,8 +266,8 @@ def add(
 ) -> None:
     """Install hostd on a machine over SSH and let it join.
 
-    The leader does it, with the SSH keys and known_hosts of its root. A user other than root
-    needs sudo on the machine.
+    The leader logs in with the lab's key, which `host key` prints, or with the SSH keys of its
+    root. A user other than root needs sudo on the machine.
 
     A rented or borrowed machine outside the lab is added with --role guest. It needs nothing but
     its SSH port, and gets neither the state nor the keys of the lab. Add it again to change its

@@ -377,7 +377,7 @@ class HostAddition(Record, frozen=True, kw_only=True):
     target: Annotated[str, Meta(min_length=1, max_length=255)]
     """``user@machine`` or ``user@machine:port``."""
     password: str | None = None
-    """Of the user; None: the SSH keys of the leader's root."""
+    """Of the user; None: the SSH keys of the lab and of the leader's root."""
     host_key: Annotated[str, Meta(pattern=r"^SHA256:[A-Za-z0-9+/]{43}$")] | None = None
     """Fingerprint of the machine, when its key is not in known_hosts."""
     role: Literal["member", "worker", "guest"] = "member"
@@ -385,6 +385,13 @@ class HostAddition(Record, frozen=True, kw_only=True):
     labels: LabelMap = {}
     users: Annotated[tuple[str, ...], Meta(max_length=1_000)] | None = None
     """The users and groups whose work a guest may run; empty: all. None: all, or as before."""
+
+
+class LabKeyInfo(Reply, frozen=True, kw_only=True):
+    """The lab's SSH key."""
+
+    public_key: str
+    """A line for ``authorized_keys``."""
 
 
 class HostAdditionEvent(Reply, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from hostd.api.route import LINES, line_of, reply, route, start_lines
 from hostd.api.routes.events import add_to_event, note_about, note_change, note_failure
 from hostd.api.shared_views import shared_view
 from hostd.clock import Clock
+from hostd.cloud.bootstrap.lab_key import lab_key_of
 from hostd.config import Config
 from hostd.control.access.standing import derive, end_within
 from hostd.control.gpus import gpu_watch
@@ -31,12 +32,12 @@ from hostd.model import (
     JoinTokenInfo,
     JoinTokenRequest,
 )
-from hostd.model.hosts import ReconnectOrder, ReconnectOutcome
+from hostd.model.hosts import LabKeyInfo, ReconnectOrder, ReconnectOutcome
 from hostd.model.work import Effects
 from hostd.peer import Cluster
 from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.scheduler.monitor import HostMonitor
-from hostd.store import Store
+from hostd.store import Sealer, Store
 
 
 @route("GET /hosts", public=False)
@@ -188,6 +189,12 @@ async def drop_token(hosts: Hosts, request_id: RequestId, ref: str) -> web.Respo
     return reply({"id": ref})
 
 
+@route("GET /lab-key", public=False, role="operator")
+async def show_lab_key(sealer: Sealer) -> LabKeyInfo:
+    """Show the public SSH key with which the lab logs in to machines that it adds."""
+    return LabKeyInfo(public_key=lab_key_of(sealer).public)
+
+
 @route(
     "POST /host-additions",
     public=False,
@@ -197,13 +204,24 @@ async def drop_token(hosts: Hosts, request_id: RequestId, ref: str) -> web.Respo
     event="added a host over SSH",
 )
 async def add_host(
-    config: Config, cluster: Cluster, hosts: Hosts, request: web.Request, wanted: HostAddition
+    config: Config,
+    cluster: Cluster,
+    hosts: Hosts,
+    sealer: Sealer,
+    request: web.Request,
+    wanted: HostAddition,
 ) -> web.StreamResponse:
     """Install hostd on a machine over SSH and let it join."""
     # 100 ms that no other request needs.
     from hostd.cloud.bootstrap.ssh import Login, run_script  # noqa: PLC0415
 
-    login = Login.parse(wanted.target, password=wanted.password, fingerprint=wanted.host_key)
+    login = Login.parse(
+        wanted.target,
+        password=wanted.password,
+        fingerprint=wanted.host_key,
+        lab_key=lab_key_of(sealer),
+        is_guest=wanted.role == "guest",
+    )
     if wanted.users is not None and wanted.role != "guest":
         raise InvalidError(
             f"a {wanted.role} runs everybody's work, so it has no list of users",
@@ -216,7 +234,7 @@ async def add_host(
 
     async def add() -> HostId:
         if wanted.role == "guest":
-            return await hosts.rented.add(wanted, tell)
+            return await hosts.rented.add(login, wanted, tell)
         script = await cluster.join_script(role=wanted.role, labels=wanted.labels)
         known = config.data_dir / "ssh" / "known_hosts"
         before = frozenset(cluster.hosts)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import getpass
 import hmac
+import io
 import socket
 from collections import deque
 from collections.abc import Callable, Collection
@@ -19,6 +20,7 @@ from pathlib import Path
 
 import paramiko
 
+from hostd.cloud.bootstrap.lab_key import LabKey
 from hostd.cloud.bootstrap.ssh_client import FAILURES, PORT, Client, fingerprint_of, marked
 from hostd.errors import AuthError, ConnectionError, Error, ExecutionError, InvalidError
 
@@ -28,8 +30,6 @@ SUDO_ANSWER_S = 60.0
 """sudo may have to ask the site's directory, and it pauses after a wrong password."""
 LAST_LINES = 20
 """So many lines of a script's output are searched for its error."""
-KEY_FILES = ("id_ed25519", "id_ecdsa", "id_rsa")
-"""The keys in ``~/.ssh`` that paramiko tries."""
 
 _SUDO = "sudo -n "
 _SCRIPT_MARK = "hostd-script-follows"
@@ -49,13 +49,23 @@ class Login:
     host: str
     port: int = PORT
     password: str | None = None
-    """Used for sudo, and for the login when no key of this host's root is accepted."""
+    """Used for sudo, and for the login when no key is accepted."""
     fingerprint: str | None = None
     """``SHA256:…`` of the machine's key, when it is not in known_hosts."""
+    lab_key: LabKey | None = None
+    """This is offered before the keys of this host's root."""
+    is_guest: bool = False
+    """A guest cannot join with a token, so no refusal may advise that."""
 
     @classmethod
     def parse(
-        cls, target: str, *, password: str | None = None, fingerprint: str | None = None
+        cls,
+        target: str,
+        *,
+        password: str | None = None,
+        fingerprint: str | None = None,
+        lab_key: LabKey | None = None,
+        is_guest: bool = False,
     ) -> Login:
         """Read ``user@machine``, ``machine``, ``user@machine:port`` or ``user@[IPv6]:port``.
 
@@ -79,6 +89,8 @@ class Login:
             port=int(port),
             password=password,
             fingerprint=fingerprint,
+            lab_key=lab_key,
+            is_guest=is_guest,
         )
 
 
@@ -165,38 +177,46 @@ def _log_in(client: Client, login: Login, known: Path) -> None:
             f"{login.host} is known by the key {accepted[0]}, not {login.fingerprint}",
             hint=f"check --host-key; {forget}",
         )
+    key = None
+    if login.lab_key is not None:
+        key = paramiko.Ed25519Key(file_obj=io.StringIO(login.lab_key.private))
     try:
-        client.log_in(login.user, address, password=login.password)
+        client.log_in(login.user, address, password=login.password, key=key, with_own_keys=True)
     except paramiko.BadHostKeyException as error:
         raise AuthError(
             f"the key of {login.host} has changed to {fingerprint_of(error.key)}",
             hint=f"somebody may stand between; {forget}",
         ) from error
     except paramiko.AuthenticationException as error:
-        raise _login_refusal(login, error) from error
+        raise _login_refusal(login, client.login_methods(login.user)) from error
 
 
-def _login_refusal(login: Login, error: Exception) -> AuthError:
-    """Explain a refused login by what was offered: a password, keys, or nothing."""
-    text, root = f"{login.host} does not let {login.user} in", f"root on {socket.gethostname()}"
-    copy_id = f"ssh-copy-id{'' if login.port == PORT else f' -p {login.port}'}"
-    give_key = f"as {root}, run {copy_id} {login.user}@{login.host}"
-    has_key = any(Path("~/.ssh", name).expanduser().is_file() for name in KEY_FILES)
-    if not has_key:
-        give_key = f"{give_key} after ssh-keygen -t ed25519 -N ''"
+def _login_refusal(login: Login, methods: Collection[str]) -> AuthError:
+    """Explain a refused login. Advise only what the machine's methods of login allow."""
+    text = f"{login.host} does not let {login.user} in"
+    give_key = f"add the lab's key to ~{login.user}/.ssh/authorized_keys there"
+    if methods and "publickey" not in methods:
+        give_key = f"set PubkeyAuthentication yes for its sshd, and {give_key}"
+    if login.is_guest:
+        give_key += ", or give it to the provider when you rent the machine"
+    if login.lab_key is not None:
+        give_key += f": {login.lab_key.public}"
+    check = f"check the user's name, and {give_key}"
+    if not {"password", "keyboard-interactive"}.intersection(methods):
+        note = ", and it takes no passwords" if methods else ""
+        return AuthError(f"{text}: it accepts no key of the lab{note}", hint=check)
     if login.password is None:
-        why = "it accepts no key of" if has_key else "there is no SSH key of"
-        note = " (a key with a passphrase cannot be used)" if has_key else ""
-        return AuthError(f"{text}: {why} {root}{note}", hint=f"add --password; or, {give_key}")
-    if isinstance(error, paramiko.BadAuthenticationType):
+        keys = f"no key of the lab or of root on {socket.gethostname()}"
         return AuthError(
-            f"{text}: it takes no passwords, only {', '.join(error.allowed_types)}",
-            hint=f"put a public key of {root} into that user's ~/.ssh/authorized_keys;"
-            " or run the line of hostctl host token on the machine",
+            f"{text}: it accepts {keys} (a key with a passphrase cannot be used)",
+            hint=f"add --password if {login.user} has one; or {give_key}",
         )
-    hint = f"check the user and the password; or, {give_key}"
+    hint = f"check the user and the password; or {give_key}"
     if login.user == "root":
-        hint = "sshd usually refuses root's password (PermitRootLogin): name a user who has sudo"
+        hint = (
+            "sshd usually refuses root's password (PermitRootLogin), so name a user who has sudo;"
+            f" or {give_key}"
+        )
     return AuthError(f"{text} with that password", hint=hint)
 
 
@@ -237,8 +257,10 @@ def _way_to_root(client: Client, login: Login) -> tuple[str, str]:
 def _sudo_refusal(login: Login, status: int, said: list[str]) -> AuthError:
     words = " ".join(" ".join(said[-3:]).split())[:300] or f"it ended with {status}"
     by_hand = "or run the line of hostctl host token on the machine as root"
+    if login.is_guest:
+        by_hand = "or add the line of hostctl host key to ~root/.ssh/authorized_keys, and name root"
     if status == _NOT_FOUND:
-        hint = f"install sudo there, log in as root, {by_hand}"
+        hint = f"install sudo there, {by_hand}"
     elif "expired" in words:
         hint = f"log in there and change the expired password of {login.user}, so that sudo works"
     elif "must have a tty" in words:
@@ -279,7 +301,7 @@ def _run(
     except TimeoutError as error:
         raise ConnectionError(
             f"the machine was silent for {silence_s:.0f} s",
-            hint="run the line of hostctl host token on the machine, to see what it waits for",
+            hint="log in there, and see with ps axf what sudo or the installer waits for",
         ) from error
     finally:
         if rest:

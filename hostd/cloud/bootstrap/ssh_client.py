@@ -93,11 +93,13 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
         password: str | None = None,
         key: paramiko.PKey | None = None,
         sock: socket.socket | None = None,
+        with_own_keys: bool = False,
     ) -> None:
         """Connect, check the machine's key and log in.
 
         Args:
-            key: the only key to offer. Without it, the agent's and those in ``~/.ssh`` are tried.
+            key: the first key to offer.
+            with_own_keys: then offer the agent's keys, and those in ``~/.ssh``.
             sock: a socket that is already connected to the address.
 
         Raises:
@@ -116,8 +118,8 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
                 pkey=key,
                 sock=sock,
                 timeout=CONNECT_TIMEOUT_S,
-                allow_agent=key is None,
-                look_for_keys=key is None,
+                allow_agent=with_own_keys,
+                look_for_keys=with_own_keys,
             )
         except paramiko.BadHostKeyException, paramiko.AuthenticationException:
             raise
@@ -129,6 +131,16 @@ class Client(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko h
             raise
         # paramiko's own waits end only with the connection.
         self._transport().set_keepalive(CONNECT_TIMEOUT_S)
+
+    def login_methods(self, user: str) -> list[str]:
+        """After a refused login, return the methods that the machine takes, if it still answers."""
+        try:
+            self._transport().auth_none(user)  # RFC 4252, section 5.2
+        except paramiko.BadAuthenticationType as refusal:
+            return list(refusal.allowed_types)
+        except FAILURES:
+            pass  # sshd hangs up after too many attempts.
+        return []
 
     def missing_host_key(self, client: paramiko.SSHClient, name: str, key: paramiko.PKey) -> None:
         """Check and remember the key of a machine that is not known. paramiko calls this."""

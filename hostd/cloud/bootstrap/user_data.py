@@ -114,7 +114,11 @@ def new_keys() -> str:
 
 def new_pair() -> tuple[str, str]:
     """Return a new Ed25519 key and its public half, in OpenSSH's formats."""
-    key = Ed25519PrivateKey.generate()
+    return pair_of(Ed25519PrivateKey.generate())
+
+
+def pair_of(key: Ed25519PrivateKey) -> tuple[str, str]:
+    """Return a key and its public half, in OpenSSH's formats."""
     private = key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
     public = key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)
     return private.decode(), public.decode()

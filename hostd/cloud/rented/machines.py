@@ -31,6 +31,7 @@ from hostd.store.cloud.guests import AdmitGuest
 from hostd.store.cloud.rented import DropRental, RecordRental, Rental
 
 if TYPE_CHECKING:
+    from hostd.cloud.bootstrap.ssh import Login
     from hostd.cloud.rented.steps import Facts, Steps
     from hostd.cloud.rented.tunnel import Door, Tunnel
 
@@ -143,7 +144,7 @@ class RentedMachines:
 
     # --- adding, on the leader --------------------------------------------------------------------
 
-    async def add(self, wanted: HostAddition, say: Callable[[str], None]) -> HostId:
+    async def add(self, login: Login, wanted: HostAddition, say: Callable[[str], None]) -> HostId:
         """Make a guest of a machine, or bring the record of one that is a guest up to date.
 
         Raises:
@@ -152,10 +153,8 @@ class RentedMachines:
             ConnectionError: it cannot be reached, or was lost.
         """
         await _load("steps")
-        from hostd.cloud.bootstrap.ssh import Login  # noqa: PLC0415
         from hostd.cloud.rented.steps import logged_in  # noqa: PLC0415
 
-        login = Login.parse(wanted.target, password=wanted.password, fingerprint=wanted.host_key)
         async with logged_in(login, self._config.data_dir / "ssh" / "known_hosts") as steps:
             trust = await self._cluster.found()
             facts = await steps.examine(trust.ca_certificate)

@@ -26,6 +26,7 @@ from hostd.model import (
     ImageInfo,
     LogLine,
 )
+from hostd.model.hosts import LabKeyInfo
 from hostd.model.work import WorkContainer, WorkInfo
 from tests.fakes.fake_records_api import FakeRecordsAPI
 
@@ -128,6 +129,8 @@ REPLIES = {
     "GET /api/v1/events?limit=100": [EVENT],
     "GET /api/v1/gpus": [GPU],
     "GET /api/v1/hosts": [HOST],
+    "GET /api/v1/hosts/far": msgspec.structs.replace(HOST, bucket_problem="s3.lab was silent"),
+    "GET /api/v1/lab-key": LabKeyInfo(public_key="ssh-ed25519 AAAA hostd-lab"),
     "GET /api/v1/logs/ap-2?tail=100&follow=0": b"".join(map(msgspec.json.encode, LINES)),
     "GET /api/v1/logs/fc-1?tail=5&follow=1": b"\n".join(map(msgspec.json.encode, LINES)),
 }
@@ -169,6 +172,8 @@ TABLES = {
     "calls show fc-1": [["why", "one input failed"], ["error", "the container reached 512 MiB"]],
     "calls cancel fc-1": [["cancelled", "fc-1"]],
     "image show mine": [["names", "mine, other"], ["cmd", "python3"], ["env", "A=1"], ["RUN y"]],
+    "host key": [["ssh-ed25519 AAAA hostd-lab"]],
+    "host show far": [["bucket", "cannot be read", "s3.lab was silent"]],
     "image delete mine": [["deleted", "im-1"]],
     "stop ct-1 fc-1 sweep": [["stopped", "ct-1"], ["stopped", "fc-1"], ["stopped", "ap-2"]],
     "status": [

@@ -13,13 +13,17 @@ import paramiko
 import pytest
 
 from hostd.cloud.bootstrap.boot import BootError
+from hostd.cloud.bootstrap.lab_key import lab_key_of
 from hostd.cloud.bootstrap.session import connect
 from hostd.cloud.bootstrap.ssh import Login, run_script
 from hostd.cloud.bootstrap.ssh_client import fingerprint_of
 from hostd.cloud.bootstrap.user_data import Keys, new_keys
 from hostd.errors import AuthError, ConnectionError, ExecutionError, InvalidError
+from hostd.store import Sealer
 
 PASSWORD = "right"
+SECRET_KEY = "ab" * 32
+LAB_KEY = lab_key_of(Sealer(SECRET_KEY))
 ASKING_SUDO = f"""#!/bin/sh
 if [ "$1" = -n ]; then echo 'sudo: a password is required'; exit 1; fi
 for try in 1 2 3; do
@@ -254,19 +258,43 @@ def test_real_sudo_takes_the_password(machine, add, tmp_path) -> None:
 
 
 def test_refused_logins_say_what_to_do(machine, add, tmp_path) -> None:
-    said = refusal(AuthError, add, "echo", password=None)
-    assert all(each in said for each in ("no SSH key of root", "--password", "ssh-keygen"))
-    make_key(tmp_path)
-    said = refusal(AuthError, add, "echo", password=None)
-    assert f"ssh-copy-id -p {machine.port} root@127.0.0.1" in said
-    assert "ssh-keygen" not in said
+    said = refusal(AuthError, add, "echo", password=None, lab_key=LAB_KEY)
+    assert "--password" in said
+    assert said.endswith(LAB_KEY.public)
     machine.authorized = make_key(tmp_path, "a passphrase")
     assert "passphrase cannot be used" in refusal(AuthError, add, "echo", password=None)
     assert "PermitRootLogin" in refusal(AuthError, add, "echo", password="wrong")
-    machine.methods = "publickey"
-    assert "takes no passwords" in refusal(AuthError, add, "echo")
+    machine.methods = "password"
+    assert "PubkeyAuthentication" in refusal(AuthError, add, "echo", password=None)
     machine.key = paramiko.ECDSAKey.generate()
     assert f"-f {tmp_path}/known" in refusal(AuthError, add, "echo")
+
+
+@pytest.mark.parametrize("password", [None, PASSWORD])
+def test_the_key_that_a_refusal_shows_opens_a_machine_that_takes_only_keys(machine, add, password):
+    machine.methods = "publickey"
+    said = refusal(AuthError, add, "echo", password=password, lab_key=LAB_KEY, is_guest=True)
+    assert "takes no passwords" in said
+    assert "--password" not in said
+    pasted = said.rpartition(": ")[2]
+    machine.authorized = paramiko.hostkeys.HostKeyEntry.from_line(f"machine {pasted}").key
+    of_next_leader = lab_key_of(Sealer(SECRET_KEY))
+    assert add("echo installed", password=password, lab_key=of_next_leader) == ["installed"]
+
+
+def test_the_keys_of_root_are_offered_after_that_of_the_lab(machine, add, tmp_path) -> None:
+    machine.authorized = make_key(tmp_path)
+    assert add("echo installed", password=None, lab_key=LAB_KEY) == ["installed"]
+
+
+def test_another_lab_has_another_key() -> None:
+    assert lab_key_of(Sealer("cd" * 32)).public != LAB_KEY.public
+
+
+def test_a_guest_whose_sudo_refuses_is_not_told_to_use_a_token(machine, add, tmp_path) -> None:
+    give_sudo(machine, tmp_path, None)
+    assert "host token" in refusal(AuthError, add, "echo", user="ada")
+    assert "host token" not in refusal(AuthError, add, "echo", user="ada", is_guest=True)
 
 
 def test_error_and_hint_of_the_installer_reach_the_caller(add) -> None:
