@@ -35,6 +35,7 @@ from hostd.model import (
 from hostd.model.hosts import LabKeyInfo, ReconnectOrder, ReconnectOutcome
 from hostd.model.work import Effects
 from hostd.peer import Cluster
+from hostd.peer.cluster import JOIN_WAIT_S
 from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Sealer, Store
@@ -239,6 +240,7 @@ async def add_host(
         known = config.data_dir / "ssh" / "known_hosts"
         before = frozenset(cluster.hosts)
         await asyncio.to_thread(run_script, login, script, known=known, line=tell)
+        tell(f"waiting for the new host to connect (at most {JOIN_WAIT_S:.0f} s)")
         return await cluster.wait_new(before)
 
     response = await start_lines(request)

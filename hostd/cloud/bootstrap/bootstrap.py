@@ -28,7 +28,20 @@ REQUEST_MARK = "-----BEGIN CERTIFICATE REQUEST-----"
 _ENVIRONMENT = f"/opt/hostd/versions/{installer.VERSION}"
 _INCOMING = "/var/tmp/hostd-incoming"
 _STARTED = f"{BOOT_DIRECTORY}/started"
-IN_TURN = "exec 8>/run/hostd-boot.lock\nflock 8\n"
+TURN_WAIT_S = 540
+"""This is less than ``ssh.SILENCE_S``, so that the machine can say why it gives up."""
+LOCK_FILE = "/run/hostd-boot.lock"
+IN_TURN = f"""\
+exec 8>{LOCK_FILE}
+if ! flock -n 8; then
+    echo "waiting: an earlier attempt still installs or removes hostd (at most {TURN_WAIT_S} s)"
+    if ! flock -w {TURN_WAIT_S} 8; then
+        echo "error: an earlier attempt to install or remove hostd has not ended"
+        echo "hint: end the processes that fuser -v {LOCK_FILE} lists there, and try again"
+        exit 1
+    fi
+fi
+"""
 _SETUP = f"{_ENVIRONMENT}/bin/python3 -I -m hostd.cloud.controller.instance_setup"
 _LOOK = f"""\
 # An update of the driver or of systemd would end work that runs.

@@ -11,7 +11,7 @@ import itertools
 import os
 import shlex
 import socket
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, closing
 from functools import partial
 
@@ -27,15 +27,27 @@ DIAL_S = 1.0
 SILENCE_S = 60
 OUTPUT_BYTES_MAX = 2**20
 """Of a command's output the end is kept."""
+HEAD_BYTES = 4_096
+"""A script says what it waits for within so many bytes. A stranger's machine can say no more."""
 
 
 class Session:
     """Runs shell scripts on a machine."""
 
     def __init__(
-        self, client: Client, *, sudo: str = "", preamble: str = "", silence_s: float | None = None
+        self,
+        client: Client,
+        *,
+        sudo: str = "",
+        preamble: str = "",
+        silence_s: float | None = None,
+        say: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """``sudo`` precedes each command and ``preamble`` its input, as ``ssh.py`` finds them."""
+        """``sudo`` precedes each command and ``preamble`` its input, as ``ssh.py`` finds them.
+
+        ``say`` gets each line that begins with ``waiting:`` at once, in another thread.
+        """
+        self._say = say
         self._client = client
         self._sudo = sudo
         self._preamble = preamble.encode()
@@ -51,6 +63,11 @@ class Session:
         tail = bytearray()
 
         def keep(piece: bytes) -> None:
+            if len(tail) < HEAD_BYTES:
+                unfinished = tail.rpartition(b"\n")[2]
+                *lines, _ = (unfinished + piece[:HEAD_BYTES]).decode(errors="replace").split("\n")
+                for reason in marked(lines, "waiting"):
+                    self._say(f"waiting: {reason}")
             tail.extend(piece)
             del tail[:-OUTPUT_BYTES_MAX]
 

@@ -155,7 +155,8 @@ class RentedMachines:
         await _load("steps")
         from hostd.cloud.rented.steps import logged_in  # noqa: PLC0415
 
-        async with logged_in(login, self._config.data_dir / "ssh" / "known_hosts") as steps:
+        known_hosts = self._config.data_dir / "ssh" / "known_hosts"
+        async with logged_in(login, known_hosts, say) as steps:
             trust = await self._cluster.found()
             facts = await steps.examine(trust.ca_certificate)
             known = same_machine(
@@ -218,9 +219,11 @@ class RentedMachines:
         await steps.authorize(self._sealer.open_text(rental.sealed_key)["public"], host_id)
         await asyncio.to_thread(self._door(address, rental).check)
         row = self._cluster.hosts.get(host_id)
-        if row is not None and facts.host_id == host_id and await self._find(row, address, rental):
-            say(f"it is host {row.name} already, and its work goes on")
-            return
+        if row is not None and facts.host_id == host_id:
+            say(f"waiting for the daemon of host {row.name} (at most {FIND_S:.0f} s)")
+            if await self._find(row, address, rental):
+                say(f"it is host {row.name} already, and its work goes on")
+                return
         request = await steps.install(facts, self._config.cloud.bundle_dir, say)
         await self._record(host_id, rental)
         plain_name = re.sub(r"[^A-Za-z0-9._-]", "", facts.name) or "guest"
@@ -238,6 +241,7 @@ class RentedMachines:
         )
         say("starting hostd")
         await steps.start(welcome_for(self._config, admission, listen=LISTEN, address=LISTEN))
+        say(f"waiting until the lab reaches it (at most {CONNECT_S:.0f} s)")
         try:
             await peers.wait_connected(host_id, timeout_s=CONNECT_S)
         except TimeoutError as error:

@@ -159,8 +159,12 @@ class Steps:
 
 
 @asynccontextmanager
-async def logged_in(login: ssh.Login, known: Path) -> AsyncIterator[Steps]:
+async def logged_in(
+    login: ssh.Login, known: Path, say: Callable[[str], None]
+) -> AsyncIterator[Steps]:
     """Log in as ``hostctl host add`` does. Leaving the block ends the connection.
+
+    ``say`` learns what a step waits for, in another thread.
 
     Raises:
         AuthError: the machine's key is unknown or wrong, or the login or sudo is refused.
@@ -173,7 +177,7 @@ async def logged_in(login: ssh.Login, known: Path) -> AsyncIterator[Steps]:
             login=login,
             host_key=client.host_key,
             as_user=Session(client, silence_s=ssh.SILENCE_S),
-            as_root=Session(client, sudo=sudo, preamble=preamble, silence_s=ssh.SILENCE_S),
+            as_root=Session(client, sudo=sudo, preamble=preamble, silence_s=ssh.SILENCE_S, say=say),
         )
         try:
             yield steps

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import fcntl
 import io
 import socket
 import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import paramiko
 import pytest
 
+from hostd.cloud.bootstrap import bootstrap
 from hostd.cloud.bootstrap.boot import BootError
 from hostd.cloud.bootstrap.lab_key import lab_key_of
-from hostd.cloud.bootstrap.session import connect
+from hostd.cloud.bootstrap.session import Session, connect
 from hostd.cloud.bootstrap.ssh import Login, run_script
 from hostd.cloud.bootstrap.ssh_client import fingerprint_of
 from hostd.cloud.bootstrap.user_data import Keys, new_keys
@@ -366,3 +369,42 @@ async def test_an_instance_is_trusted_by_the_keys_of_its_launch_alone(machine, t
         with pytest.raises(ConnectionError, match="the connection was lost"):
             await session.run("the step", "kill -9 $$")
     assert not list(tmp_path.rglob("known*"))
+
+
+def run_here(command, _stdin, output, **_options):
+    """Stand in for ``Client.run``. The output arrives while the command runs, byte by byte."""
+    with subprocess.Popen(["sh", "-c", command], stdout=subprocess.PIPE, bufsize=0) as shell:
+        while piece := shell.stdout.read(1):
+            output(piece)
+    return shell.returncode
+
+
+@pytest.fixture
+def earlier_step(tmp_path):
+    """The open lock of a step that an interrupted command has left running."""
+    with (tmp_path / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield lock
+
+
+async def test_a_step_says_that_it_waits_for_an_earlier_one_and_then_runs(earlier_step) -> None:
+    said = []
+
+    def end_earlier_step(text):
+        said.append(text)
+        earlier_step.close()
+
+    session = Session(SimpleNamespace(run=run_here), say=end_earlier_step)
+    script = bootstrap.IN_TURN.replace(bootstrap.LOCK_FILE, earlier_step.name) + "echo done"
+    assert (await session.run("a step", script)).endswith("done\n")
+    (line,) = said
+    assert line.startswith("waiting: an earlier attempt")
+    assert await session.run("a step", script) == "done\n"
+
+
+async def test_the_wait_for_an_earlier_step_ends(earlier_step) -> None:
+    script = bootstrap.IN_TURN.replace(bootstrap.LOCK_FILE, earlier_step.name)
+    script = script.replace(f"-w {bootstrap.TURN_WAIT_S}", "-w 0.01")
+    with pytest.raises(BootError, match="an earlier attempt .* has not ended") as raised:
+        await Session(SimpleNamespace(run=run_here)).run("a step", script)
+    assert earlier_step.name in raised.value.hint
