@@ -57,6 +57,7 @@ def wait_for_gpus(wanted: int, root: Path, wait_s: float) -> None:
     from hostd.runtime.gpu.gpus import HostGPUs, check_gpus  # noqa: PLC0415  # as above
 
     deadline_s = time.monotonic() + wait_s
+    has_said = False
     while True:
         count, check = len(HostGPUs(root).devices), check_gpus(root)
         if count >= wanted and check.status == "ok":
@@ -66,8 +67,12 @@ def wait_for_gpus(wanted: int, root: Path, wait_s: float) -> None:
             why = ": ".join(filter(None, (check.found, check.why)))
             raise ConflictError(
                 f"{usable} of {wanted} GPUs can be used: {why}",
-                hint="the pool needs an image with NVIDIA's driver for this machine type",
+                hint="nvidia-smi must list them all: choose an image with NVIDIA's driver for this"
+                " machine type, or install that driver",
             )
+        if not has_said:
+            sys.stderr.write(f"waiting: NVIDIA's driver is not ready (at most {wait_s:.0f} s)\n")
+            has_said = True
         time.sleep(1)
 
 

@@ -26,6 +26,18 @@ DATA_DIR = "/var/lib/hostd"
 _INCOMING = "/opt/hostd-incoming"
 """This is not in /var/tmp, where another user of the machine could have put a link."""
 
+PCI_DEVICES = "/sys/bus/pci/devices"
+COUNT_GPUS = f"""\
+gpus=0
+for device in {PCI_DEVICES}/*; do
+    if grep -qsx 0x10de "$device/vendor" && grep -qs '^0x030[02]' "$device/class"; then
+        case $(readlink "$device/driver") in */vfio-pci) ;; *) gpus=$((gpus + 1)) ;; esac
+    fi
+done
+echo "hostd-gpus=$gpus"
+"""
+"""Counts NVIDIA's VGA and 3D controllers, which needs no driver. Those that the machine passes on
+to virtual machines are left out."""
 _EXAMINE = f"""\
 echo "hostd-system=$(uname -s)"
 echo "hostd-architecture=$(uname -m)"
@@ -36,7 +48,7 @@ echo "hostd-name=$(uname -n)"
 [ ! -e /etc/systemd/system/hostd.service ] || [ -e /opt/hostd/current ] || echo hostd-moved=yes
 [ ! -e {DATA_DIR}/host-id ] || echo "hostd-id=$(cat {DATA_DIR}/host-id)"
 [ ! -e {DATA_DIR}/pki/ca.crt ] || echo "hostd-ca=$(tr -d '\\n' <{DATA_DIR}/pki/ca.crt)"
-"""
+{COUNT_GPUS}"""
 _KEYS = "~/.ssh/authorized_keys"
 _AUTHORIZE = f"""\
 umask 077
@@ -55,6 +67,8 @@ class Facts:
 
     name: str
     architecture: str
+    gpus: int
+    """So many of NVIDIA's GPUs are on its bus, whether or not they work."""
     has_hostd: bool
     host_id: str
     """The guest that it is or was. This is empty on a new machine."""
@@ -87,9 +101,11 @@ def read_facts(said: str, machine: str, ca_certificate: str) -> Facts:
     own_ca = ca_certificate.replace("\n", "")
     if facts.get("ca", own_ca) != own_ca:
         raise ConflictError(f"{machine} is a guest of another lab", hint=uninstall)
+    gpus = facts.get("gpus", "")[:4]
     return Facts(
         name=facts.get("name", ""),
         architecture=facts.get("architecture", ""),
+        gpus=int(gpus) if gpus.isdecimal() else 0,
         has_hostd="installed" in facts,
         host_id=host_id,
     )
@@ -139,8 +155,9 @@ class Steps:
         say("installing it")
         # The archive stays, because an upgrade by a wheel takes its Python from there.
         await bootstrap.install(self.as_root, payload, _INCOMING, keeps_archive=True)
-        say("testing whether the machine runs containers")
-        return await bootstrap.signing_request(self.as_root, gpus=0)
+        with_gpus = f", and whether they can use its GPUs ({facts.gpus})" if facts.gpus else ""
+        say(f"testing whether the machine runs containers{with_gpus}")
+        return await bootstrap.signing_request(self.as_root, facts.gpus)
 
     async def start(self, welcome: bytes) -> None:
         """Give the machine its identity, and start its daemon, also at every boot."""

@@ -8,10 +8,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import paramiko
 import pytest
 
+from hostd.cloud.bootstrap import bootstrap
 from hostd.cloud.bootstrap.user_data import new_pair
 from hostd.cloud.rented import steps, tunnel
 from hostd.cloud.rented.machines import same_machine
@@ -52,6 +55,39 @@ def test_an_unfit_machine_is_refused_with_the_reason(changes, reason):
 def test_a_guest_of_this_lab_may_be_added_again():
     facts = facts_of(id="hg-1", ca="-----BEGINours-----END", data="/var/lib/hostd")
     assert facts.host_id == "hg-1"
+
+
+def test_gpus_are_counted_on_the_bus_with_or_without_their_driver(tmp_path):
+    def count():
+        script = steps.COUNT_GPUS.replace(steps.PCI_DEVICES, str(tmp_path))
+        return subprocess.check_output(["sh", "-euc", script], text=True)
+
+    assert count() == "hostd-gpus=0\n"
+    devices = {
+        "H100": ("0x10de", "0x030200", None),
+        "GeForce": ("0x10de", "0x030000", "nouveau"),
+        "its sound": ("0x10de", "0x040300", "snd_hda_intel"),
+        "NVSwitch": ("0x10de", "0x068000", None),
+        "passed on": ("0x10de", "0x030200", "vfio-pci"),
+        "console": ("0x1a03", "0x030000", "ast"),
+    }
+    for name, (vendor, kind, driver) in devices.items():
+        (device := tmp_path / name).mkdir()
+        (device / "vendor").write_text(f"{vendor}\n")
+        (device / "class").write_text(f"{kind}\n")
+        if driver:
+            (device / "driver").symlink_to(f"../../bus/pci/drivers/{driver}")
+    assert count() == "hostd-gpus=2\n"
+
+
+@pytest.mark.parametrize(("said", "tested"), [("8", 8), ("", 0), ("1; reboot", 0)])
+async def test_the_self_test_requires_every_gpu_of_the_machine(monkeypatch, said, tested):
+    payload = SimpleNamespace(name="hostd.tar", size=0, pieces=list)
+    monkeypatch.setattr(steps, "payload_for", lambda *_: payload)
+    root = SimpleNamespace(run=AsyncMock(return_value=bootstrap.REQUEST_MARK))
+    machine = steps.Steps(login=None, host_key="", as_user=None, as_root=root)
+    await machine.install(facts_of(gpus=said), "", print)
+    assert root.run.call_args.args[1].endswith(f"request --gpus {tested}")
 
 
 ROW = HostRow(
