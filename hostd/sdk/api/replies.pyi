@@ -772,6 +772,7 @@ class HostInfo(TypedDict):
     conditions: list[ConditionInfo]
     users: list[str] | None
     why_unreachable: str
+    bucket_problem: str
 
 class HostMount(TypedDict):
     kind: Literal["host"]
@@ -1160,6 +1161,9 @@ class LabDisk(TypedDict):
     id: str
     users: list[UserDisk]
     items: list[DiskItem]
+
+class LabKeyInfo(TypedDict):
+    public_key: str
 
 class LabSetting(TypedDict):
     id: str

@@ -276,6 +276,7 @@ OPERATIONS = {
     "show_image": "GET /api/v1/images/{}",
     "show_job": "GET /api/v1/jobs/{}",
     "show_lab_disk": "GET /api/v1/cluster/disk",
+    "show_lab_key": "GET /api/v1/lab-key",
     "show_launch": "GET /api/v1/cloud/launches/{}",
     "show_leader": "GET /api/v1/cluster/leader",
     "show_memory_snapshot": "GET /api/v1/memory-snapshots/{}",
