@@ -8,7 +8,7 @@ import pytest
 from hostd.peer.joining import SHARED_BY_ALL
 from tests.bundle import bundle_of, write_bundle
 from tests.cloud_world.instance import LIBRARIES
-from tests.cloud_world.rented import OWN_KEY, PASSWORD, RentedMachine
+from tests.cloud_world.rented import OWN_KEY, PASSWORD, USER, RentedMachine
 from tests.cloud_world.world import World, wait_for
 from tests.cluster.guests import holders_of
 from tests.cluster.jobs import host_id_of
@@ -206,6 +206,14 @@ def test_an_unfit_machine_is_refused_with_the_reason_and_is_left_as_it_was():
         assert "cannot reach the lab" in plain.stderr
         assert "--role guest" in plain.stderr
 
+        no_passwords = "PasswordAuthentication no\\nKbdInteractiveAuthentication no\\n"
+        rented.run(f"printf '{no_passwords}' >>/etc/ssh/sshd_config; systemctl restart ssh")
+        key = world.hostctl("host", "key").strip()
+        keys_only = rented.add("--role", "guest").stderr
+        assert "takes no passwords" in keys_only
+        assert key in keys_only
+        rented.run(f"printf '\\n{key}\\n' >>~{USER}/.ssh/authorized_keys")
+
         rented.run("echo AllowTcpForwarding no >>/etc/ssh/sshd_config; systemctl restart ssh")
         assert "AllowTcpForwarding" in rented.add("--role", "guest").stderr
         rented.run("sed -i /AllowTcpForwarding/d /etc/ssh/sshd_config; systemctl restart ssh")
@@ -217,5 +225,5 @@ def test_an_unfit_machine_is_refused_with_the_reason_and_is_left_as_it_was():
         assert "the self-test failed: oci_runtime" in refused.stderr
 
         assert guests(world) == []
-        assert rented.authorized_keys() == [OWN_KEY]
+        assert rented.authorized_keys() == [OWN_KEY, key]
         rented.run("test ! -e /opt/hostd; test ! -e /opt/hostd-incoming")
