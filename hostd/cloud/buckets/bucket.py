@@ -44,6 +44,7 @@ PIECE_BYTES: Final = 256 << 10
 DEFAULT_REGION: Final = "us-east-1"
 _AWS_DOMAINS: Final = (".amazonaws.com", ".amazonaws.com.cn")
 _REGION_HEADER: Final = "x-amz-bucket-region"
+_WRONG_REGION: Final = (301, 400)
 _ERRNO: Final = {
     "404": errno.ENOENT,
     "NoSuchKey": errno.ENOENT,
@@ -86,6 +87,9 @@ class Bucket:
         self.listed = 0
         self._extra = {"RequestPayer": "requester"} if options.requester_pays else {}
         self._client = _client(options)
+        self._client.meta.events.register("response-received.s3", self._note_region)
+        self._named_region = ""
+        """The region that the service has named when it refused a request for another one."""
 
     def find(self, path: str) -> Entry | None:
         """What lies at a path."""
@@ -143,7 +147,10 @@ class Bucket:
     def signed_address(self, path: str, life_s: int) -> str:
         """Return an address at which anybody can read this one file for so long."""
         named = {"Bucket": self._options.bucket, "Key": self._key(path), **self._extra}
-        sign = self._signer.generate_presigned_url
+        is_aws = (urlsplit(self._client.meta.endpoint_url).hostname or "").endswith(_AWS_DOMAINS)
+        # Other services are not asked. One that checks regions has named its own in a refusal.
+        signer = self._signer if is_aws or self._named_region else self._client
+        sign = signer.generate_presigned_url
         return str(self._guarded(sign, "get_object", Params=named, ExpiresIn=life_s))
 
     @cached_property
@@ -153,9 +160,12 @@ class Bucket:
         boto3 follows AWS to the right region with its own requests, but not when it signs an
         address. It also names the global endpoint then, which redirects for a new bucket.
         """
-        if not (urlsplit(self._client.meta.endpoint_url).hostname or "").endswith(_AWS_DOMAINS):
-            return self._client
-        return _client(self._options, signs_for=self._guarded(self._region))
+        return _client(self._options, signs_for=self._named_region or self._guarded(self._region))
+
+    def _note_region(self, response_dict: Mapping[str, Any] | None, **_: object) -> None:
+        """boto3 calls this with each answer, or with None if a request has got none."""
+        if response_dict is not None and response_dict["status_code"] in _WRONG_REGION:
+            self._named_region = response_dict["headers"].get(_REGION_HEADER, self._named_region)
 
     def _region(self) -> str:
         try:

@@ -54,3 +54,10 @@ def test_the_region_is_asked_for_until_it_is_known(aws):
 def test_another_service_is_not_asked(aws):
     bucket = Bucket(BucketOptions(bucket="lab", env=KEYS, endpoint_url="http://127.0.0.1:9"))
     assert (host_and_region(bucket), aws.requests) == (("127.0.0.1", "us-east-1"), 0)
+
+
+def test_another_service_gets_the_region_that_it_has_named_in_a_refusal(aws):
+    aws.region = "eu-west-1"
+    bucket = Bucket(BucketOptions(bucket="lab", env=KEYS, endpoint_url="http://127.0.0.1:9"))
+    bucket.write("blob", b"content")
+    assert host_and_region(bucket) == ("127.0.0.1", "eu-west-1")
