@@ -146,9 +146,9 @@ class LabIssuer(Issuer):
         super().__init__("", sealer=sealer, clock=clock)
         self._lab = lab
 
-    async def token(self, environment: str, *, life_s: float) -> str:
+    async def token(self, subject: str, *, life_s: float) -> str:
         """For a container here that asked for one."""
-        return str(await self._lab.ask(Request("identity", environment, int(life_s)), str))
+        return str(await self._lab.ask(Request("identity", subject, int(life_s)), str))
 
 
 class _Asking:

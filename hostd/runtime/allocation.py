@@ -53,6 +53,7 @@ from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.spec import ContainerExit, ContainerSpec, OutputSink, Silence
 from hostd.runtime.volumes.notices import VolumeUser
+from hostd.store.identity import subject_of
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, RootFS
@@ -453,10 +454,13 @@ class Allocation:
         self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
         return root
 
+    def _author(self, setup: Setup) -> str:
+        return self.held.owner if setup.author is None else setup.author
+
     async def _directory_access(self, setup: Setup, workload: Workload) -> DirectoryAccess:
         if self._host.attachments is None:
             return DirectoryAccess()
-        author = self.held.owner if setup.author is None else setup.author
+        author = self._author(setup)
         return await self._host.attachments.directory_access(setup.mounts, author, workload.notify)
 
     async def _attach(
@@ -468,7 +472,7 @@ class Allocation:
         self.stack.push_async_callback(self._detach, attachments)
         return await attachments.attach(
             self.id,
-            environment=setup.environment,
+            subject=subject_of(setup.environment, self._author(setup)),
             secrets=setup.secrets,
             mounts=setup.mounts,
             is_shifted=root.first_id > 0,

@@ -375,7 +375,7 @@ class Attachments:
         self,
         container_id: str,
         *,
-        environment: str,
+        subject: str,
         secrets: Sequence[str] = (),
         mounts: Sequence[Mount] = (),
         is_shifted: bool = False,
@@ -387,7 +387,7 @@ class Attachments:
 
         Args:
             container_id: of the container.
-            environment: as which it assumes the roles of buckets.
+            subject: of the identity token with which it assumes the roles of buckets.
             secrets: ids, or sealed variables; later ones win.
             mounts: volumes and host directories.
             is_shifted: the container has a user namespace.
@@ -418,8 +418,7 @@ class Attachments:
         )
         try:
             binds = [
-                await self._bind(container_id, held, mount, is_shifted, environment)
-                for mount in mounts
+                await self._bind(container_id, held, mount, is_shifted, subject) for mount in mounts
             ]
             if mounts:
                 self._note(container_id, held, is_shifted)
@@ -586,7 +585,7 @@ class Attachments:
         )
 
     async def _bind(
-        self, container_id: str, held: _Held, mount: Mount, is_shifted: bool, environment: str
+        self, container_id: str, held: _Held, mount: Mount, is_shifted: bool, subject: str
     ) -> BindMount:
         if isinstance(mount, HostMount):
             place = self._places / f"{container_id}-h{len(held.directories)}"
@@ -603,7 +602,7 @@ class Attachments:
             )
             return await self.directory_threads.run([mount.host_path], bind)
         if isinstance(mount, BucketMount):
-            return await self._mount_bucket(held, mount, environment)
+            return await self._mount_bucket(held, mount, subject)
         if self._live is not None and (row := await self._store.live_volumes.get(mount.volume_id)):
             return await self._add_live(held, mount).open(row)
         volume = self._add_volume(container_id, held, mount, is_shifted)
@@ -621,7 +620,7 @@ class Attachments:
             spec = await volume.give_to_user(spec)
         return spec
 
-    async def _mount_bucket(self, held: _Held, mount: BucketMount, environment: str) -> BindMount:
+    async def _mount_bucket(self, held: _Held, mount: BucketMount, subject: str) -> BindMount:
         assert self._buckets is not None
         options: dict[str, object] = {
             "bucket": mount.bucket,
@@ -636,7 +635,7 @@ class Attachments:
             assert self._tokens is not None
             options |= {
                 "role_arn": mount.role_arn,
-                "token_file": str(await self._tokens.path(environment)),
+                "token_file": str(await self._tokens.path(subject)),
             }
         path = await self._buckets.mount(options)
         held.buckets.append(path)

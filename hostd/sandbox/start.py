@@ -24,7 +24,7 @@ from hostd.sandbox.proxy_relay import ProxyRelay
 from hostd.sandbox.sandbox import Sandbox
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import KeptSandbox
-from hostd.store.identity import Issuer
+from hostd.store.identity import Issuer, subject_of
 from hostd.store.memory_snapshots import MemorySnapshot
 
 MIB = 2**20
@@ -130,7 +130,8 @@ class SandboxStart(Workload):
         sandbox, request, config = self._sandbox, self._sandbox.request, self._sandbox.config
         own = {"HOSTD_SANDBOX_ID": sandbox.id, "HOSTD_IMAGE_ID": sandbox.image}
         if request.identity_token:
-            token = await self._parts.issuer.token(request.environment, life_s=request.timeout_s)
+            subject = subject_of(request.environment, sandbox.allocation.held.owner)
+            token = await self._parts.issuer.token(subject, life_s=request.timeout_s)
             own |= {"HOSTD_IDENTITY_TOKEN": token, "MODAL_IDENTITY_TOKEN": token}
         limit_mib, cpu = request.memory_limit_mib, request.cpu or request.cpu_limit
         live = await asyncio.to_thread(self._mounts.prepare)

@@ -1,4 +1,4 @@
-"""The cluster as an OpenID Connect issuer: tokens by which clouds know an environment's containers.
+"""The cluster as an OpenID Connect issuer: tokens by which clouds know whose a container is.
 
 They are JWTs signed with ES256. The key is derived from the cluster's secret key, so that every
 host signs and publishes the same without a word between them.
@@ -22,6 +22,14 @@ SKEW_S: Final = 60
 """Tokens are dated back by it: the clock of whoever checks them may be behind."""
 
 
+def subject_of(environment: str, user: str) -> str:
+    """Return the subject of a user's tokens. Work without an owner has only its environment.
+
+    The user is part of the subject because the trust policy of an AWS role sees no custom claim.
+    """
+    return f"environment:{environment}" + (f":user:{user}" if user else "")
+
+
 class Issuer:
     """Signs identity tokens. Every method raises ConfigError unless ``api.oidc_issuer`` is set."""
 
@@ -39,12 +47,12 @@ class Issuer:
         """Issue tokens under this address from now on."""
         self._url = url.rstrip("/")
 
-    async def token(self, environment: str, *, life_s: float) -> str:
-        """One whose subject is ``environment:NAME``: apps of one environment trust each other."""
+    async def token(self, subject: str, *, life_s: float) -> str:
+        """Sign a token for a subject that ``subject_of`` has made."""
         now_s = self._clock.wall_us() // 1_000_000
         claims = {
             "iss": self._issuer(),
-            "sub": f"environment:{environment}",
+            "sub": subject,
             "aud": AUDIENCE,
             "iat": now_s - SKEW_S,
             "exp": now_s + int(life_s) + SKEW_S,

@@ -10,6 +10,7 @@ from hostd.model import HostMount, VolumeMount
 from hostd.model.allocations import HeldAllocation
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.attachments import Attachments
+from hostd.store.identity import subject_of
 from hostd.workspace.furnishing import home_of
 
 
@@ -30,9 +31,8 @@ async def lost_mounts(
             continue
         try:
             access = await attachments.directory_access([mount], held.owner, notify)
-            await attachments.attach(
-                held.id, environment=request.environment, mounts=[mount], access=access
-            )
+            subject = subject_of(request.environment, held.owner)
+            await attachments.attach(held.id, subject=subject, mounts=[mount], access=access)
         except Error as error:
             option = "--remove-host-dir" if isinstance(mount, HostMount) else "--remove-volume"
             lost[mount.path] = (

@@ -239,7 +239,7 @@ def test_a_guest_is_told_only_what_its_own_containers_need(lab):
         "task": other.id,
         "curve": other.container,
         "credential": other.container,
-        "identity": "main",
+        "identity": "environment:main:user:root",
         "commits": json.dumps({"asker": own.container, "volume_ids": [other.volume]}),
         "lock": json.dumps(
             {"container_id": own.container, "volume_id": other.volume, "path": "Lw=="}

@@ -97,7 +97,7 @@ def test_sandboxes_and_shells_have_their_secrets_volumes_and_identities(lab):
     key = jwt.PyJWKSet.from_dict(keys).keys[0]
     token = output("echo $HOSTD_IDENTITY_TOKEN")
     claims = jwt.decode(token, key, ["ES256"], audience="hostd", issuer=ISSUER)
-    assert claims["sub"] == "environment:main"
+    assert claims["sub"] == f"environment:main:user:{shown['owner']}"
     sandbox.mount_image("/again", sandbox.snapshot_directory("/made"))
     assert output("cat /again/file") == "kept"
     sandbox.terminate()
@@ -121,7 +121,7 @@ def test_a_bucket_is_mounted_with_a_role_whose_token_the_leader_signs(lab):
         mounts = {"/b": hostd.CloudBucketMount("private", url, oidc_auth_role_arn=role)}
         with lab_cordoned(lab), hostd.Sandbox.create(volumes=mounts, isolation="runc") as sandbox:
             assert sandbox.exec("cat", "/b/data").stdout.read() == "for the role"
-    assert (lab.daemon.run_dir / "identities/main.jwt").exists()
+    assert (lab.daemon.run_dir / "identities/main:user:root.jwt").exists()
 
 
 def test_a_job_that_is_cancelled_saves_its_files_first(lab, tmp_path):

@@ -50,6 +50,7 @@ from tests.state_host import with_parts
 
 GUEST, OTHER = HostId(new_id("hg")), HostId(new_id("hg"))
 IMAGE = "im-" + "a" * 26
+ADA = "environment:main:user:ada"
 CLOCK = SystemClock()
 
 
@@ -150,16 +151,17 @@ async def test_secrets_are_refused_once_the_container_is_gone_and_not_while_its_
         await leader.ask("secret", "st-1")
 
 
-async def test_a_bucket_brings_its_secret_and_a_role_the_token_of_its_environment(leader):
+async def test_a_bucket_brings_its_secret_and_a_role_the_token_of_its_owner(leader):
     leader.place("ct-1", mounts=[BucketMount(path="/b", bucket="b", secret="st-b")])
     assert await leader.ask("secret", "st-b")
     with pytest.raises(PermissionDeniedError):
-        await leader.ask("identity", "main", 60)
+        await leader.ask("identity", ADA, 60)
     leader.place("ct-2", mounts=[BucketMount(path="/b", bucket="prod", role_arn="arn:r")])
-    assert (await leader.ask("identity", "main", 3_600)).count(".") == 2
-    for environment, life_s in (("main", 3_601), ("prod", 60)):
+    assert (await leader.ask("identity", ADA, 3_600)).count(".") == 2
+    others = "environment:prod:user:ada", "environment:main:user:bob", "environment:main"
+    for subject, life_s in ((ADA, 3_601), *((each, 60) for each in others)):
         with pytest.raises(PermissionDeniedError):
-            await leader.ask("identity", environment, life_s)
+            await leader.ask("identity", subject, life_s)
 
 
 async def test_a_volume_that_code_named_in_another_environment_is_refused(leader):
@@ -248,7 +250,7 @@ async def test_a_rented_machine_gets_no_identity_token_without_the_word(leader):
         "ct-own", mounts=[BucketMount(path="/b", bucket="b", role_arn="arn:aws:iam::1:role/r")]
     )
     with pytest.raises(PermissionDeniedError, match="to the rented machine"):
-        await leader.ask("identity", "main", 60)
+        await leader.ask("identity", ADA, 60)
 
 
 @pytest.mark.parametrize("host_id", [GUEST, OTHER], ids=["before the upgrade", "in a pool"])

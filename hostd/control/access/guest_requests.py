@@ -36,6 +36,7 @@ from hostd.store.cloud.guests import Grant
 from hostd.store.files import conflicts
 from hostd.store.files.attempt_files import SaveLateFiles
 from hostd.store.files.volume_locks import ReleaseLocks
+from hostd.store.identity import subject_of
 from hostd.store.lab.accounting import RecordReadings
 from hostd.store.work.attempt_orders import NoteIsolation, Order
 from hostd.store.work.job_volumes import MountedVersion
@@ -288,12 +289,16 @@ class _Guest:
 
     async def identity(self, request: Request) -> str:
         needing = []
-        for grant in await self._running(request.key):
+        environment = request.key.removeprefix(subject_of("", "")).partition(":")[0]
+        for grant in await self._running(environment):
+            # A function's container counts for its caller, but has the rights of the app's owner.
+            author = grant.function.author if grant.function else grant.held.owner
+            is_its = request.key == subject_of(grant.environment, author)
             has_role = any(isinstance(each, BucketMount) and each.role_arn for each in grant.mounts)
             life_s = max(grant.token_life_s, token_files.LIFE_S if has_role else 0)
-            if grant.environment == request.key and life_s and request.number <= life_s:
+            if is_its and life_s and request.number <= life_s:
                 needing.append(grant)
-        what = f"such an identity token of environment {request.key}"
+        what = f"such an identity token for {request.key}"
         await self._check_any(needing, (OWN,), what)
         return await self._leader.issuer.token(request.key, life_s=request.number)
 

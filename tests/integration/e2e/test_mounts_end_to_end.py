@@ -94,4 +94,4 @@ def test_an_environment_assumes_a_role_with_a_token_that_anybody_can_check(lab):
     keys = jwt.PyJWKSet.from_dict(ask("GET", keys_url.removeprefix(ISSUER)))
     key = keys[jwt.get_unverified_header(token)["kid"]]
     claims = jwt.decode(token, key, ["ES256"], audience="hostd", issuer=ISSUER)
-    assert claims["sub"] == "environment:main"
+    assert claims["sub"] == "environment:main:user:root"

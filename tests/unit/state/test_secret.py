@@ -23,7 +23,7 @@ def variables(host):
 
     def of(*secrets: hostd.Secret) -> dict[str, str]:
         references = [secret.reference(Client.shared()) for secret in secrets]
-        return dict(host.do(attachments.attach("ct-1", environment="main", secrets=references)).env)
+        return dict(host.do(attachments.attach("ct-1", subject="", secrets=references)).env)
 
     return of
 
