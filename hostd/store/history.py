@@ -124,6 +124,15 @@ _LATEST = {
 }
 _SANDBOX = "sandbox"
 _SANDBOX_REQUEST = re.compile(r"\w+ /api/v1/(?:memory-snapshots/[^/]+/)?sandboxes(?:/|$)")
+_OBJECT_PATHS = (
+    *("objects", "volumes/", "deleted-volumes/", "dicts/", "queues/", "secrets"),
+    *("sharing/vo-", "sharing/di-", "sharing/qu-", "sharing/se-"),
+)
+_IS_ABOUT_OBJECT = " OR ".join(
+    f"instr(json_extract(event, '$.request'), ' /api/v1/{path}')" for path in _OBJECT_PATHS
+)
+"""Whether an event concerns a volume, dict, queue or secret. Its request says so, also in the
+events that earlier releases have stored."""
 _EVENT_CONDITIONS = {
     "budget": "app_id = :budget",
     "since_us": "at_us >= :since_us",
@@ -149,6 +158,21 @@ _EVENT_CONDITIONS = {
         ) || ' ' || json_extract(event, '$.target') || ' ' || json_extract(event, '$.actor')
         || ' ' || json_extract(event, '$.outcome')
     ), lower(:text))""",
+    "readable_objects": f"""(
+        NOT ({_IS_ABOUT_OBJECT})
+        OR (
+            :reader IN (json_extract(event, '$.user'), json_extract(event, '$.owner'))
+            AND at_us >= :reader_us
+        )
+        OR EXISTS (
+            SELECT 1 FROM json_each(event, '$.about')
+            WHERE value IN (SELECT value FROM json_each(:readable_objects))
+        )
+        OR substr(
+            json_extract(event, '$.target'), 1,
+            instr(json_extract(event, '$.target') || '/', '/') - 1
+        ) IN (SELECT value FROM json_each(:readable_objects))
+    )""",  # noqa: S608 - constants
 }
 """The condition for each field of a search. Text is searched for only in what its reader sees."""
 _EVENTS = """
@@ -205,6 +229,9 @@ class EventSearch:
     """The user who searches, if they may read only their own private texts."""
     reader_us: int = 0
     """When that user was added. Older events are those of an earlier user with the same name."""
+    readable_objects: str | None = None
+    """A JSON list with the ids of the volumes, dicts, queues and secrets that the reader may read.
+    Events about any other one are found only by their actor and by its owner."""
 
     def reads_private(self, event: EventInfo) -> bool:
         """Return whether the reader may see what is private in an event."""

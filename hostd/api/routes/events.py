@@ -4,7 +4,8 @@ Code in containers is not noted: it works with dicts and queues thousands of tim
 calls are in the history anyway. Only the commands that it runs in sandboxes are.
 
 Every user reads who did what to which name. All that is more than a name is private to the actor,
-to operators and to admins. A handler adds to its event with the ``note_`` functions.
+to operators and to admins. The names of volumes, dicts, queues and secrets are private too, so the
+events about one follow its sharing. A handler adds to its event with the ``note_`` functions.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
+from hostd.api.auth.ownership import is_exempt, may_use
 from hostd.api.problems import Handler, problem_of
 from hostd.api.route import LEADER_TO_ASK, V1, Route, endpoint_of, reply_list, route, whole_number
 from hostd.api.routes.calls import number_of
@@ -399,4 +401,13 @@ async def _search_of(store: Store, request: web.Request) -> EventSearch:
         until_us=until_us,
         reader=None if may(who.role, "operator") else who.name,
         reader_us=(await store.users.find(who.user_id)).created_at_us if who.user_id else 0,
+        readable_objects=await _readable_objects(store, request),
     )
+
+
+async def _readable_objects(store: Store, request: web.Request) -> str | None:
+    """Return the value of ``EventSearch.readable_objects`` for who asks."""
+    if is_exempt(request):
+        return None
+    rows = [row for kind in PREFIXES for row in await store.objects.all(kind)]
+    return msgspec.json.encode([row.id for row in rows if may_use(request, row)]).decode()

@@ -11,6 +11,7 @@ from hostd.control.access.event_texts import without_credentials
 from hostd.errors import Error
 from hostd.model import EventInfo
 from hostd.peer.token import JoinToken
+from hostd.store.access.policy import SetPolicy
 from tests.joining_lab import joining_lab
 
 pytestmark = pytest.mark.slow
@@ -112,6 +113,32 @@ def test_what_is_private_is_read_and_found_only_by_the_actor_and_by_operators(la
     assert texts(lab, tokens["viewer"], text="notified") == ["set where to be notified: targets"]
     copy = lab.ask("GET", "/events?after=0", token=tokens["user"], **{"Hostd-Here": "1"})
     assert "marked" not in json.dumps(copy.body)
+
+
+@pytest.mark.parametrize("kind", ["volume", "secret", "dict", "queue"])
+def test_the_events_of_an_object_follow_its_sharing(lab, kind):
+    lab.host.do(lab.host.parts.store.propose(SetPolicy(at_us=1, ownership=True, preemption=True)))
+    tokens = {name: member(lab, name) for name in ("ada", "bob", "eve")}
+    tokens["olga"] = member(lab, "olga", "operator")
+
+    def ask(who, method, path, body=None):
+        answer = lab.ask(method, path, body, token=tokens[who])
+        assert answer.status < 300, answer.body
+        return answer.body
+
+    def counts():
+        return {who: len(events(lab, token, text="marked")) for who, token in tokens.items()}
+
+    if kind == "secret":
+        made = ask("ada", "PUT", "/secrets", {"name": "marked", "env": {"KEY": "1"}})
+    else:
+        made = ask("ada", "POST", "/objects", {"kind": kind, "name": "marked", "create": "new"})
+    assert counts() == {"ada": 1, "bob": 0, "eve": 0, "olga": 1}
+    ask("ada", "POST", f"/sharing/{made['id']}", {"grantees": ["bob"], "access": "read"})
+    assert counts() == {"ada": 2, "bob": 2, "eve": 0, "olga": 2}
+    ask("olga", "DELETE", f"/objects/{made['id']}")
+    assert counts() == {"ada": 3, "bob": 0, "eve": 0, "olga": 3}
+    assert "marked" not in json.dumps(events(lab, tokens["eve"]))
 
 
 def test_a_new_user_of_the_same_name_does_not_read_what_is_private(lab):
