@@ -151,7 +151,11 @@ def check_callee(
         return
     version = dispatcher.version_for(reference, caller_of(request))
     function = dispatcher.definition(Reference.parse(reference).function_id, version)
-    check_function(dispatcher, request, function, "see")
+    # The arguments are pickles, which can run code. Readers reach a web endpoint, such as a served
+    # model, only by HTTP.
+    spec = function.spec
+    is_only_web = spec.web or (spec.methods and all(each.web for each in spec.methods))
+    check_function(dispatcher, request, function, "change" if is_only_web else "see")
     if function.spec.module == JOB_MODULE or function.app_id not in deployments.running_versions:
         owner = dispatcher.owner_of_app(function.app_id) or ""
         what = f"function {function.spec.name}, which is not deployed,"

@@ -124,6 +124,20 @@ def test_the_command_in_a_refusal_gives_just_the_access_that_was_missing(lab, na
     lab.eve.run("app", "stop", name, "--yes")
 
 
+def test_a_reader_sends_no_pickle_to_a_web_function(lab, name):
+    (lab.ada.directory / "page.py").write_text(
+        f"import hostd\napp = hostd.App({name!r})\n@app.function()\n"
+        "@hostd.web_server(8000)\ndef page(): pass\n"
+    )
+    lab.ada.run("deploy", "--wait", "0", "page.py")  # It starts no server.
+    lab.ada.run("app", "share", name)
+    page = hostd.Function.from_name(name, "page", client=lab.eve.client)
+    for call in (page.remote, page.spawn):
+        with pytest.raises(PermissionDeniedError, match="only for reading"):
+            call()
+    lab.ada.run("app", "stop", name, "--yes")
+
+
 def test_readers_of_an_app_do_not_read_each_others_calls(lab, name):
     deploy(lab.ada, name)
     hostd.App.lookup(name, client=lab.ada.client).share()
