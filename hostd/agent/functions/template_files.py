@@ -30,12 +30,12 @@ from hostd.runtime.oci import rootfs
 
 GPU_CONTROL = "/dev/nvidiactl"
 """CUDA and NVML open it before anything else."""
-WATCHED_MAX = 256
-"""Files and directories that each start of a copy looks at: the largest that the template read."""
 
 _FAN_OPEN = 0x20
 _FAN_MODIFY, _FAN_CLOSE_WRITE, _FAN_ONDIR = 0x2, 0x8, 0x4000_0000
 _FAN_CLOEXEC_NONBLOCK, _FAN_MARK_ADD_MOUNT = 0x3, 0x11
+_FAN_UNLIMITED_QUEUE = 0x10
+"""Without it, the kernel drops all events after the first 16,384."""
 _EVENT = struct.Struct("IBBHQii")
 """``struct fanotify_event_metadata``."""
 
@@ -103,7 +103,8 @@ class Watch:
                 self._gpu.add(f"{self._root}{GPU_CONTROL}", inotify.OPEN)
             if targets:
                 flags = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
-                self._files = _checked(libc.c.fanotify_init(_FAN_CLOEXEC_NONBLOCK, flags))
+                options = _FAN_CLOEXEC_NONBLOCK | _FAN_UNLIMITED_QUEUE
+                self._files = _checked(libc.c.fanotify_init(options, flags))
                 self.mark()
         except BaseException:
             self.close()
@@ -135,18 +136,17 @@ class Watch:
 
     def stamps(self) -> dict[str, Stamp]:
         """What it has read and not written, by its paths in the container, as it is now."""
-        sizes: dict[str, int] = {}
+        opened = set()
         written = set()
         while self._files >= 0 and (events := _read(self._files)):
             for *_, mask, descriptor, _ in _EVENT.iter_unpack(events):
                 if descriptor >= 0:
                     path = os.readlink(f"/proc/self/fd/{descriptor}")
-                    sizes[path] = os.fstat(descriptor).st_size
+                    opened.add(path)
                     os.close(descriptor)
                     written |= {path} if mask & (_FAN_MODIFY | _FAN_CLOSE_WRITE) else set()
-        read = sorted(sizes.keys() - written, key=sizes.__getitem__)[-WATCHED_MAX:]
         with rootfs.opened(self._root) as root_fd:
-            return {path: _stamp(root_fd, path) for path in read}
+            return {path: _stamp(root_fd, path) for path in opened - written}
 
 
 def first_changed(stamps: Mapping[str, Stamp], sources: Mapping[str, Path]) -> str | None:

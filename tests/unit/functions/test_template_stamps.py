@@ -1,10 +1,13 @@
 """Which changes in a container's mounts make a template outdated."""
 
+import os
 import shutil
+import subprocess
+from contextlib import closing
 
 import pytest
 
-from hostd.agent.functions.template_files import first_changed, stamps_in
+from hostd.agent.functions.template_files import Watch, first_changed, stamps_in
 
 LISTED = {"/ml/pkg", "/ml/packed.zip", "/ml/inner"}
 PATHS = {
@@ -69,3 +72,23 @@ def test_a_removed_package_counts(sources):
     shutil.rmtree(sources["/ml"] / "pkg")
 
     assert first_changed(stamps, sources) in ("/ml/pkg", "/ml/pkg/a.py")
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_a_small_file_counts_also_after_more_files_than_the_kernels_usual_queue_holds(tmp_path):
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", tmp_path], check=True)
+    try:
+        paths = [tmp_path / f"{number}" for number in range(17_000)]
+        for path in paths:
+            path.write_text("" if path is paths[-1] else "larger")
+        with closing(Watch(os.getpid(), [str(tmp_path)], has_gpu=False)) as watch:
+            for path in paths:
+                path.read_bytes()
+            stamps = watch.stamps()
+
+        paths[-1].write_text("changed")
+
+        assert first_changed(stamps, {str(tmp_path): tmp_path}) == str(paths[-1])
+    finally:
+        subprocess.run(["umount", tmp_path], check=True)
