@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -235,10 +235,11 @@ async def _recording_changes_by_groups(
     """Record that the groups at the provider have added or disabled a user, or changed a role."""
 
     async def role_now() -> tuple[str, str]:
-        if (linked := await store.joining.account(account.issuer, account.subject)) is None:
-            return "", "none"
-        user = await store.users.find(linked[0])
-        return user.name, "disabled" if user.is_disabled else user.role
+        if linked := await store.joining.account(account.issuer, account.subject):
+            with suppress(NotFoundError):  # The user has been deleted.
+                user = await store.users.find(linked[0])
+                return user.name, "disabled" if user.is_disabled else user.role
+        return "", "none"
 
     _, old = await role_now()
     try:

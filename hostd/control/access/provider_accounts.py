@@ -15,7 +15,7 @@ from hostd.clock import Clock
 from hostd.control.access.new_names import giving_names
 from hostd.control.access.renewal import PERIOD_US
 from hostd.control.access.users import Users, check_name, new_token
-from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import ROLES, Role, UserChange, UserInfo
 from hostd.model.joining import AccessRequestInfo, Approval, ProviderSettings
@@ -81,7 +81,10 @@ async def user_of(
             raise await _queue_request(store, clock, account)
         return await _add_member(store, clock, account, role)
     user_id, is_by_groups = linked
-    user = await store.users.find(user_id)
+    try:
+        user = await store.users.find(user_id)
+    except NotFoundError:  # An admin has deleted them, which a group must not undo.
+        raise await _queue_request(store, clock, account) from None
     if user.is_disabled:
         raise PermissionDeniedError(
             f"user {user.name} is disabled",

@@ -18,6 +18,12 @@ CREATE TABLE spent_nonces (
     id TEXT PRIMARY KEY, claim TEXT NOT NULL, ends_at_us INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 """
+_KEEP_ACCOUNTS_OF_DELETED_USERS: Final = """
+DROP TRIGGER ways_in_go_with_user;
+CREATE TRIGGER ways_in_go_with_user AFTER DELETE ON users BEGIN
+    DELETE FROM invitations WHERE user_id = old.id;
+END;
+"""
 _INVITED: Final = """
 SELECT t.id FROM user_tokens t JOIN renewals r ON r.token_id = t.id JOIN lineage l ON l.id = t.id
 WHERE t.name = 'laptop' GROUP BY t.id
@@ -35,6 +41,7 @@ _TOKENS: Final = "SELECT t.id, u.name FROM user_tokens t JOIN users u ON u.id = 
 def migrate(db: sqlite3.Connection) -> None:
     """Add the columns and the table, and fill the columns from the lineage."""
     run_script(db, _EXTEND)
+    run_script(db, _KEEP_ACCOUNTS_OF_DELETED_USERS)
     invited = {row[0] for row in db.execute(_INVITED)}
     for token, user in db.execute(_TOKENS).fetchall():
         if token in invited:

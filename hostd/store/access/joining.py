@@ -36,7 +36,7 @@ CREATE TABLE sign_in_provider (
 CREATE TABLE provider_accounts (
     issuer        TEXT NOT NULL,
     subject       TEXT NOT NULL,
-    user_id       TEXT NOT NULL,      -- users.id
+    user_id       TEXT NOT NULL,      -- users.id; the row stays, to keep a deleted user out
     is_by_groups  INTEGER NOT NULL,   -- 1: groups decide the role; 0: an admin does
     PRIMARY KEY (issuer, subject)
 ) STRICT, WITHOUT ROWID;
@@ -50,7 +50,6 @@ CREATE TRIGGER renewal_goes_with_token AFTER DELETE ON user_tokens BEGIN
 END;
 CREATE TRIGGER ways_in_go_with_user AFTER DELETE ON users BEGIN
     DELETE FROM invitations WHERE user_id = old.id;
-    DELETE FROM provider_accounts WHERE user_id = old.id;
 END;
 """
 REQUESTS_MAX = 500
@@ -327,7 +326,10 @@ class Joining:
         return msgspec.json.decode(rows[0][0], type=ProviderSettings), rows[0][1]
 
     async def account(self, issuer: str, subject: str) -> tuple[str, bool] | None:
-        """Return the id of an account's user, and whether groups decide that user's role."""
+        """Return the id of an account's user, and whether groups decide that user's role.
+
+        The user may have been deleted.
+        """
         rows = await self._reader.rows(
             "SELECT user_id, is_by_groups FROM provider_accounts WHERE issuer = ? AND subject = ?",
             (issuer, subject),

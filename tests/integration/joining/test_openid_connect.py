@@ -124,6 +124,15 @@ def test_nobody_is_approved_under_the_name_of_a_leaver_with_a_private_volume(lab
     lab.root("DELETE", f"/access-requests/{request_id}")
 
 
+def test_a_deleted_member_of_a_group_waits_for_an_admin(lab, idp):
+    lab.root("DELETE", f"/users/{sign_in(lab, idp, 'ada').body['who']['name']}")
+    lab.root("DELETE", f"/access-requests/{request_id_in(sign_in(lab, idp, 'ada'))}")
+    request_id = request_id_in(sign_in(lab, idp, "ada"))
+    assert lab.users() == {}
+    lab.root("POST", f"/access-requests/{request_id}/approve", {"name": "ada"})
+    assert sign_in(lab, idp, "ada").body["who"]["name"] == "ada"
+
+
 def test_a_stranger_waits_until_an_admin_approves(lab, idp):
     lab.root("POST", "/users", {"name": "taken"})
     request_id = request_id_in(sign_in(lab, idp, "eve"))
