@@ -39,6 +39,26 @@ def shell_for(line: str, words: list[str]) -> list[str]:
     return ["bash" if "source" in words else "sh"]
 
 
+def read_line(
+    line: str, split: Callable[[str], list[str]] = shlex.split
+) -> tuple[list[str], dict[str, str]]:
+    """Return the words that run a line, and the variables that it sets in front of its command.
+
+    Raises:
+        InvalidError: the line is malformed, or has no command.
+    """
+    line = line.strip()
+    words, variables = split_line(line, split), {}
+    if words and (shell := shell_for(line, words)):
+        return [*shell, "-c", line], {}
+    while words and re.fullmatch(ASSIGNMENT, words[0]):
+        name, _, value = words.pop(0).partition("=")
+        variables[name] = value
+    if not words:
+        raise InvalidError("there is no command to run")
+    return words, variables
+
+
 def interpreter_of(script: str) -> tuple[str, ...]:
     """Return the words that run a script of the job's own, or none for an unknown kind of file."""
     if not script.lower().endswith(SUFFIXES):

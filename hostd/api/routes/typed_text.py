@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Annotated
 
 from msgspec import Meta
@@ -10,7 +9,7 @@ from msgspec import Meta
 from hostd.api.route import route
 from hostd.errors import InvalidError
 from hostd.model import Record, Reply
-from hostd.shared.command_lines import ASSIGNMENT, shell_for, split_line
+from hostd.shared.command_lines import read_line
 from hostd.shared.dotenv_text import NO_ASSIGNMENT, Assignment, assignments
 
 PADDED_TOKEN_CHARS_MIN = 20
@@ -33,15 +32,7 @@ class ParsedText(Reply, frozen=True, kw_only=True):
 @route("POST /parse/command", public=False, state_only=True)
 async def parse_command(typed: TypedText) -> ParsedText:
     """Read a command line as hostctl submit does."""
-    line = typed.text.strip()
-    words, env = split_line(line), {}
-    if words and (shell := shell_for(line, words)):
-        return ParsedText(env={}, command=[*shell, "-c", line])
-    while words and re.fullmatch(ASSIGNMENT, words[0]):
-        name, _, value = words.pop(0).partition("=")
-        env[name] = value
-    if not words:
-        raise InvalidError("there is no command to run")
+    words, env = read_line(typed.text)
     return ParsedText(env=env, command=words)
 
 

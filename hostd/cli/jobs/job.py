@@ -254,7 +254,9 @@ def release(settings: Settings, jobs: tuple[str, ...]) -> int:
 
 def _changes(function: Any) -> Any:
     """Give a command the flags of the options that can change after the submission."""
-    function = click.option("--command", metavar="TEXT", help="Run this command instead.")(function)
+    function = click.option("--command", metavar="TEXT", help="Run this shell line instead.")(
+        function
+    )
     code = "Upload the files of the current directory again, and install what they now require."
     function = click.option("--code", is_flag=True, help=code)(function)
     for each in reversed(job_update.CHANGEABLE):

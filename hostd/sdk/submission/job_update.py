@@ -217,7 +217,7 @@ def _code(
     is_below = bool(start) and os.getcwd().replace(os.sep, "/").endswith(f"/{start}")
     root = os.path.relpath(".", start) if is_below else "."
     if "command" in typed or not is_below:
-        command = _words(typed["command"]) if "command" in typed else job["command"]
+        command = _command(typed["command"])[0] if "command" in typed else job["command"]
     position = script_position(command)
     path = "" if position is None else command[position]
     script = None if os.path.isabs(path) else find_script(command)
@@ -268,17 +268,21 @@ def _request(typed: Mapping[str, Any]) -> dict[str, Any]:
     if "as_code" in typed:
         body["as_code"] = typed["as_code"]
     if "command" in typed:
-        body["command"] = _words(typed["command"])
+        body["command"], variables = _command(typed["command"])
+        if variables:
+            body["env"] = {**(body.get("env") or {}), **variables}
     return body
 
 
-def _words(command: Sequence[str] | str) -> list[str]:
+def _command(command: Sequence[str] | str) -> tuple[list[str], dict[str, str]]:
+    """Return the words and the variables of a new command. A text is read as ``submit`` does."""
     from hostd.sdk.platform.arguments import split_command
+    from hostd.shared.command_lines import read_line, split_line
 
-    try:
-        words = split_command(command) if isinstance(command, str) else list(command)
-    except ValueError:
-        raise InvalidError("--command has a quotation mark that is not closed") from None
-    if not words:
+    if not command:
         raise InvalidError("--command is empty")
-    return words
+    if not isinstance(command, str):
+        return list(command), {}
+    words = split_line(command, split_command)
+    # This is how ``job show`` prints a command in a subdirectory, with all its words quoted.
+    return (words, {}) if split_subdirectory(words)[0] else read_line(command, split_command)

@@ -100,6 +100,17 @@ def test_a_job_that_had_its_signal_gets_it_again_before_a_later_limit(jobs):
     assert "exit status 0 after the warning SIGUSR1" in job.wait(55)["reason"]
 
 
+@pytest.mark.parametrize(
+    ("line", "printed"), [("echo $((6 * 7)) && echo b", "42\nb\n"), ("N=3 printenv N", "3\n")]
+)
+def test_a_new_command_is_read_as_submit_reads_a_line(jobs, line, printed):
+    job = jobs.submit("true", is_held=True)
+    assert jobs.daemon.hostctl("job", "update", job, "--command", line).returncode == 0
+    assert jobs.daemon.hostctl("job", "release", job).returncode == 0
+    jobs.ended(job)
+    assert log_of(jobs, job) == printed
+
+
 def test_resume_arguments_are_shown_changed_and_removed(jobs):
     job = handle(jobs, jobs.submit("true", is_held=True, resume_args=["--from", "a b"]))
     assert job.info()["is_resumable"]
