@@ -89,6 +89,12 @@ class Mounts:
                 await asyncio.to_thread(rootfs.make_directory, root_fd, cwd, owner=root.owner_id)
 
     @property
+    def unseen(self) -> list[str]:
+        """The paths of the mounts that the OCI runtime makes, which the host's side lacks."""
+        shown = {each.path for each in self._volumes}
+        return [each.path for each in self._given if each.path not in shown]
+
+    @property
     def kept(self) -> KeptPlaces:
         """For ``adopt``."""
         images = {path: part.root.name for path, (part, _) in self._images.items()}

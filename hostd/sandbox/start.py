@@ -93,7 +93,7 @@ class SandboxStart(Workload):
         if sandbox.request.memory_snapshots:
             await container.resume()  # The daemon may have gone in the middle of one.
         await self._mounts.adopt(kept.places, container, self._attachments)
-        sandbox.files = Files.of(self._root, container.user)
+        sandbox.files = Files.of(self._root, container.user, self._mounts.unseen)
         await self._connect(container.address, kept.policy)
         sandbox.container = container
         for port in kept.gates:
@@ -167,7 +167,7 @@ class SandboxStart(Workload):
         """Give the container its policy, ports and volumes, then let it run."""
         sandbox, root = self._sandbox, self._root
         sandbox.spec = replace(container.spec, mounts=[*container.spec.mounts, *self._live])
-        sandbox.files = Files.of(root, container.user)
+        sandbox.files = Files.of(root, container.user, self._mounts.unseen)
         await self._connect(container.address)
         await self._mounts.begin(container, self._attachments)
         if self._origin is None:

@@ -11,7 +11,7 @@ import contextlib
 import os
 import shutil
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Literal
@@ -26,6 +26,8 @@ from hostd.runtime.oci import rootfs
 
 LISTED_MAX = 50_000
 """Entries of one directory that are told."""
+LINKS_MAX = 40
+"""The kernel follows so many links in one path."""
 WRITE_FLAGS = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
 
 
@@ -40,12 +42,15 @@ class Files:
     """Of the container's ids on this host."""
     rights: rootfs.User | None = None
     """The kernel checks every access as this user's, because the tree has host directories."""
+    unseen: tuple[str, ...] = ()
+    """The mount points that only the container has. Paths in them are refused, because from here
+    they lead to the directory that the mount hides."""
 
     @classmethod
-    def of(cls, root: RootFS, user: rootfs.User) -> Files:
+    def of(cls, root: RootFS, user: rootfs.User, unseen: Sequence[str] = ()) -> Files:
         """For a mounted root and the user of its container."""
         uid, gid = (host_id(each, root.first_id) for each in (user.uid, user.gid))
-        return cls(root.path, uid, gid, root.first_id)
+        return cls(root.path, uid, gid, root.first_id, unseen=tuple(unseen))
 
     def open_read(self, path: str) -> tuple[int, int]:
         """A descriptor of a regular file, and its size; the caller closes it."""
@@ -145,6 +150,7 @@ class Files:
     def _rename(self, root_fd: int, request: FileRequest) -> None:
         if request.target is None:
             raise InvalidError(f"rename of {request.path} names no target")
+        self._refuse_unseen(root_fd, request.target)
         source, target = PurePosixPath(request.path), PurePosixPath(request.target)
         with self._parent(root_fd, source) as here, self._parent(root_fd, target) as there:
             os.rename(source.name, target.name, src_dir_fd=here, dst_dir_fd=there)
@@ -167,10 +173,22 @@ class Files:
             with rootfs.opened(self.root) as root_fd, contextlib.ExitStack() as stack:
                 if (user := self.rights) is not None:
                     stack.enter_context(file_rights_of(user.uid, user.gid, user.groups))
+                self._refuse_unseen(root_fd, path)
                 yield root_fd
         except OSError as error:
             text = f"{path}: {(error.strerror or str(error)).lower()}"
             raise FileError(text, errno=error.errno, path=path) from error
+
+    def _refuse_unseen(self, root_fd: int, path: str) -> None:
+        if not self.unseen:
+            return
+        resolved = _resolved(root_fd, path)
+        for point in self.unseen:
+            if resolved.is_relative_to(_resolved(root_fd, point)):
+                raise InvalidError(
+                    f"{path} is in the mount {point}, which only the sandbox's commands can reach",
+                    hint="use exec; or mount a volume at a directory of its own, such as /data",
+                )
 
     def _info(self, path: PurePosixPath, status: os.stat_result) -> FileInfo:
         kinds: dict[int, Literal["file", "dir", "symlink"]] = {
@@ -188,3 +206,28 @@ class Files:
             gid=inner_id(status.st_gid, self.first_id),
             modified_at_us=status.st_mtime_ns // 1000,
         )
+
+
+def _resolved(root_fd: int, path: str) -> PurePosixPath:
+    """Return a path of a root with its links followed. It need not exist."""
+    done, pending, links = PurePosixPath("/"), path.split("/")[::-1], 0
+    while pending:
+        name = pending.pop()
+        inner = done.parent if name == ".." else done / name
+        if links < LINKS_MAX and (target := _link_target(root_fd, inner)):
+            links += 1
+            pending += target.split("/")[::-1]
+            inner = PurePosixPath("/") if target.startswith("/") else done
+        done = inner
+    return done
+
+
+def _link_target(root_fd: int, path: PurePosixPath) -> str:
+    """Return what a link leads to, or nothing if the path is no link."""
+    with contextlib.suppress(OSError):
+        fd = syscalls.open_in_root(root_fd, str(path), os.O_PATH | os.O_NOFOLLOW)
+        try:
+            return os.readlink("", dir_fd=fd)
+        finally:
+            os.close(fd)
+    return ""

@@ -592,3 +592,15 @@ def test_hostctl_finds_a_sandbox_by_its_name(daemon, tmp_path):
     assert box in daemon.hostctl("sandbox", "stop", "by-name").stdout
     daemon.hostctl("submit", "--no-files", "--wait", "--name", "no-box", "--", "true")
     assert "no-box is not a sandbox" in daemon.hostctl("sandbox", "stop", "no-box").stderr
+
+
+def test_a_file_for_a_volume_at_tmp_is_refused_and_not_lost(daemon):
+    with (
+        hostd.Volume.ephemeral() as unseen,
+        hostd.Volume.ephemeral() as seen,
+        hostd.Sandbox.create(volumes={"/tmp": unseen, "/data": seen}) as sandbox,
+    ):
+        with pytest.raises(InvalidError, match="is in the mount /tmp"):
+            sandbox.filesystem.write_text("lost", "/tmp/a")
+        sandbox.filesystem.write_text("kept", "/data/a")
+        assert sandbox.exec("cat", "/data/a").stdout.read() == "kept"
