@@ -36,7 +36,7 @@ STOP_WORDS = frozenset(
         " that the there this to was we what when where which who why will with would you your s t",
     )
 )
-"""These make a question of some words, and say nothing about its subject."""
+"""A search leaves out these filler words, which say nothing about a question's subject."""
 _PAGE = """<!doctype html>
 <html lang="en">
 <head>
@@ -74,7 +74,7 @@ class Section:
     heading: str
     text: str
     order: int
-    """Its place on its page, from 0."""
+    """The position of the section on its page, counted from 0."""
 
     @property
     def title(self) -> str:

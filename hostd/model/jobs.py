@@ -482,10 +482,10 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     ended_at_us: int | None
     time_s: float
     run_s: float | None = None
-    """Of the attempt that runs, of an array the oldest; of an ended job from start to end.
-    An ended task has the time during which its attempts ran."""
+    """How long the present attempt has run, or in an array the oldest running one. An ended job
+    has the time from its start to its end, and an ended task the sum of its attempts."""
     left_s: float | None = None
-    """Until that attempt's time limit."""
+    """The time that remains until the present attempt's time limit."""
     drain_left_s: float | None = None
     """Until the deadline of a drain stops it, if that comes before its time limit."""
     hosts: list[str] = []

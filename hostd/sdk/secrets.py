@@ -152,7 +152,7 @@ class Secret(StoredObject):
 
     @both
     def update(self, env_dict: Mapping[str, str]) -> None:
-        """Change or add variables; containers that start later get them."""
+        """Change or add variables. Running apps that use the secret get new containers."""
         if self._env is not None:
             raise InvalidError("a secret that was made from values has no name to update")
         env = Secret.from_dict(env_dict)._env

@@ -61,7 +61,7 @@ def get(settings: Settings, name: str, path: str, to: str, force: bool, only_lis
 def to_image(settings: Settings, name: str, image: str) -> None:
     """Make an image of what is installed in a workspace.
 
-    Everybody in the lab can use and read the image. It has all files of the workspace except its
+    The image is yours until you share it. It has all files of the workspace except its
     home, /tmp, its volumes and its host directories, and none of its secrets.
     """
     request = routes.make_workspace_image(name, body={"name": image})

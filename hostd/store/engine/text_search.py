@@ -19,9 +19,9 @@ class Match(NamedTuple):
     """A text that has the words, in any of their English forms."""
 
     position: int
-    """Among the texts of the index, from 0."""
+    """The position of the text in the index, counted from 0."""
     relevance: float
-    """By BM25; more is better."""
+    """The text's BM25 score, which is higher for a better match."""
     excerpt: str
 
 
