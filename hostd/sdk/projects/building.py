@@ -136,8 +136,8 @@ def warn_of_report(report: ProjectReport, warn: Warn) -> None:
     )
     if names:
         warn(
-            f"the build has exported {', '.join(names)} into the image, which every user can"
-            " run; keep credentials in a secret (hostctl secret create, and --secret)"
+            f"the build has exported {', '.join(names)} into the image, where its readers find"
+            " them; keep credentials in a secret (hostctl secret create, and --secret)"
         )
 
 
