@@ -11,12 +11,12 @@ from blake3 import blake3
 
 from hostd.build.copying import AnySource
 from hostd.build.mounts import Mount
-from hostd.build.source_times import can_be_compared
 from hostd.build.steps import RunWork
 from hostd.errors import Error, ImageBuildError
 from hostd.fs import FileSystem, ImageStore, Tree
 from hostd.fs.versions.patching import view_of
 from hostd.ids import Digest, ImageId
+from hostd.migrations.online.project_reports import StoredReport
 from hostd.model import ImageConfig
 from hostd.model.projects import ProjectPlan, ProjectReport, SetUpProject
 from hostd.runtime.spec import LIB_TARGET
@@ -32,11 +32,8 @@ _PROGRAM_REVISION = "7e2a48e9f56206bf64374ecd9ad0ad9d018c6ae03dde72a7095640f0b12
 A change of it makes every lab build all its projects again, which can take hours and may resolve
 other versions. So change it only if the new program cannot work on the images of the earlier one.
 """
-_MAKEFILE = re.compile(r"(?i)(^|/)(gnu)?makefile$|\.(mk|ninja)$")
 _INPUT_THAT_DIFFERS = {"/modification times": "unknown"}
 """No project has this path, so whoever compares the inputs asks for the step to run again."""
-_LOST_ITS_WORK = re.compile(r"the build has changed |--setup has not replaced ")
-"""Steps of 0.7.0 and earlier gave these warnings. They gave none for a file below ``build/``."""
 AGENT = Mount(kind="ssh", target="/run/hostd/ssh-agent", id="default", is_required=True)
 _START = f"""\
 for needs in "and __import__('importlib.util').util.find_spec('pip')" ""; do
@@ -118,28 +115,6 @@ class _Input(msgspec.Struct):
     plan: ProjectPlan
 
 
-class _StoredReport(ProjectReport, frozen=True, kw_only=True):
-    """A report as it stands in an image."""
-
-    has_times: bool = False
-    """The step saw the real modification times of the project's files."""
-    keeps_changes: bool = False
-    """What the step has changed of those files is in the image."""
-
-    def may_lack_its_changes(self) -> bool:
-        """Return whether a sent file or an earlier package may have won over the step's own."""
-        if self.keeps_changes:
-            return False
-        has_build = any("/build/" in f"/{path}" for path in self.inputs)
-        return has_build or any(map(_LOST_ITS_WORK.match, self.warnings))
-
-    def may_depend_on_wrong_times(self) -> bool:
-        """Return whether a tool such as ``make`` may have kept an outdated file of the project."""
-        if self.has_times:
-            return False
-        return can_be_compared(self.inputs) or any(map(_MAKEFILE.search, self.inputs))
-
-
 class Reports:
     """Reads the reports that such steps leave in their images."""
 
@@ -181,12 +156,12 @@ class Reports:
         report = await self._decoded(node.inline, node.digest)
         return msgspec.structs.replace(config, env={**config.env, **report.variables})
 
-    async def _decoded(self, data: bytes | None, digest: Digest | None) -> _StoredReport:
+    async def _decoded(self, data: bytes | None, digest: Digest | None) -> StoredReport:
         if not data and digest is not None:
             await self._fs.have_blob(digest)
             data = await asyncio.to_thread(self._images.cas.read, digest)
         try:
-            return msgspec.json.decode(data or b"", type=_StoredReport)
+            return msgspec.json.decode(data or b"", type=StoredReport)
         except msgspec.DecodeError as error:
             raise _unusable(str(error)) from None
 
