@@ -11,29 +11,10 @@ from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import IMPORT_DIRECTORY, LIB_TARGET, ContainerSpec
 
 _DIRECTORY: Final = f"{LIB_TARGET}/{IMPORT_DIRECTORY}"
-AT_PYTHONS_START = """\
-import os, sys
-here = os.path.dirname(__file__)
-if sys.version_info >= (3, 8) and "HOSTD_HF_ENDPOINT" in os.environ:
-    path, names = here + "/../hostd/runner/hub_addresses.py", {"__name__": "hostd_hub_addresses"}
-    loader = sys.modules["_frozen_importlib_external"].SourceFileLoader("hook", path)
-    exec(loader.get_code("hook"), names)
-    names["install"]()
-if here in sys.path and __name__ == "sitecustomize":
-    at, ours = sys.path.index(here), sys.modules.pop(__name__)
-    sys.path[:] = [path for path in sys.path if path != here]
-    try:
-        import sitecustomize
-    except ImportError as error:
-        if getattr(error, "name", __name__) != __name__:
-            raise
-    finally:
-        sys.modules.setdefault(__name__, ours)
-        sys.path.insert(at, here)
-"""
-"""The ``sitecustomize`` in that directory. It runs the image's own too, even in Python 2."""
+AT_PYTHONS_START: Final = Path(hub_addresses.__file__).with_name("plain_site") / "sitecustomize.py"
+"""The original of the ``sitecustomize`` in that directory."""
 _FILES: Final = {
-    f"{_DIRECTORY}/sitecustomize.py": AT_PYTHONS_START.encode(),
+    f"{_DIRECTORY}/sitecustomize.py": AT_PYTHONS_START.read_bytes(),
     f"{LIB_TARGET}/hostd/runner/hub_addresses.py": Path(hub_addresses.__file__).read_bytes(),
 }
 

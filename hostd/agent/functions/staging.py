@@ -110,10 +110,10 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     origins = {package: source, **{temporary / name: _library(name) for name in LIBRARIES}}
     modules = _modules(origins)
     modules |= _modules(_copy_private_libraries(package / "runner" / libraries.COPIES))
-    _copy_bytecode(modules)
     (temporary / IMPORT_DIRECTORY).mkdir()
+    shutil.copy2(AT_PYTHONS_START, hook := temporary / IMPORT_DIRECTORY / AT_PYTHONS_START.name)
+    _copy_bytecode({**modules, hook: AT_PYTHONS_START})
     (temporary / IMPORT_DIRECTORY / "hostd.py").write_text(_IMPORTER)
-    (temporary / IMPORT_DIRECTORY / "sitecustomize.py").write_text(AT_PYTHONS_START)
     (temporary / MODAL_DIRECTORY).mkdir()
     shutil.copyfile(source / "sdk/shim/modal.py", temporary / MODAL_DIRECTORY / "modal.py")
     (package / "sdk/shim/sitecustomize.py").write_text(_SITECUSTOMIZE)
