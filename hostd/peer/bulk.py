@@ -268,6 +268,7 @@ class _Outgoing:
         self._count = count
         self._buffer = aligned_buffer(BUFFER_BYTES)
         self._filled = 0
+        self._compression = compression.Attempts()
         self.is_in_pieces = False
         """The next part goes in pieces, which are compressed if they shrink."""
 
@@ -292,7 +293,7 @@ class _Outgoing:
             piece = os.pread(descriptor, min(length, compression.PIECE_BYTES), offset)
             if not piece:
                 raise OSError("a blob became shorter while it was sent")
-            data = compression.compressed(piece) or piece
+            data = self._compression.of(piece)
             self._add(compression.HEADER.pack(len(piece), len(data)))
             self._add(data)
             offset, length = offset + len(piece), length - len(piece)

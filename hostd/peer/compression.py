@@ -24,6 +24,8 @@ LEVEL: Final = 1
 SAMPLE_BYTES: Final = 8 * 1024
 SHRUNK_SHARE: Final = 0.9
 """A piece goes compressed only if that leaves at most this share of it."""
+PLAIN_RUN: Final = 8
+"""After so many pieces in a row that have not shrunk, only one small piece in so many is tried."""
 FAST_BYTES_PER_S: Final = 300e6
 """One core compresses little more than this, so a faster connection gets its content plain."""
 HEADER: Final = Struct(">II")
@@ -69,6 +71,22 @@ def compressed(piece: Bytes) -> bytes | None:
             return None
     packed = compress(piece)
     return packed if len(packed) <= SHRUNK_SHARE * len(piece) else None
+
+
+class Attempts:
+    """Compresses the pieces of one connection, and tries less often while none of them shrinks."""
+
+    def __init__(self) -> None:
+        self._plain_in_a_row = 0
+
+    def of(self, piece: bytes) -> bytes:
+        """Return a piece as it is sent."""
+        # A large piece is judged by a sample, which costs little.
+        is_tried = len(piece) > 4 * SAMPLE_BYTES or self._plain_in_a_row < PLAIN_RUN
+        is_tried = is_tried or self._plain_in_a_row % PLAIN_RUN == 0
+        packed = compressed(piece) if is_tried else None
+        self._plain_in_a_row = 0 if packed else self._plain_in_a_row + 1
+        return packed or piece
 
 
 def sizes_in(header: Bytes) -> tuple[int, int]:

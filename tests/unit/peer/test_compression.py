@@ -65,6 +65,17 @@ async def test_of_content_that_does_not_shrink_only_samples_are_compressed(tmp_p
         assert lab.sent_to(guest) < 1.01 * 8 * MIB
 
 
+def test_small_photos_are_seldom_tried_and_text_behind_them_is_compressed_again(monkeypatch):
+    tried, compressed = [], compression.compressed
+    monkeypatch.setattr(compression, "compressed", lambda e: tried.append(e) or compressed(e))
+    attempts = compression.Attempts()
+    photos = [os.urandom(20_000) for _ in range(400)]
+    assert [attempts.of(each) for each in photos] == photos
+    assert len(tried) < 60
+    sizes = [len(attempts.of(text(20_000))) for _ in range(20)]
+    assert max(sizes[compression.PLAIN_RUN :]) < 10_000
+
+
 @pytest.mark.parametrize("is_slow", [True, False])
 async def test_within_the_lab_only_a_slow_connection_is_compressed(tmp_path, monkeypatch, is_slow):
     prepare = bulk._prepare
