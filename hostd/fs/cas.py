@@ -702,7 +702,10 @@ class CAS:
 
     def _is_valid(self, name: Digest, is_wanted: bool) -> bool:
         try:
-            return self.is_verified(name, is_wanted=is_wanted) or self.verify(name)
+            if self.is_verified(name, is_wanted=is_wanted):
+                return True
+            # Most blobs of a new image are absent, and an exception for each would delay its start.
+            return (bool(self.disks.added) or self.has(name)) and self.verify(name)
         except BlobMissingError:
             return False
 

@@ -253,6 +253,14 @@ class IndexReader:
                         yield Digest((b"blake3:" + first + rest).decode("ascii")), size, nid
                 self._note_read(len(table) // erofs.DIRENT.size)
 
+    def paths_with_blobs(self) -> Iterator[tuple[bytes, Digest, int]]:
+        """Yield the path, blob and size of each file with a blob, in the order of ``walk``."""
+        index, unpack = self._map, erofs.BLOB_RECORD.unpack_from
+        for path, nid in self.walk():
+            if index[nid * erofs.SLOT] >> 1 == erofs.LAYOUT_CHUNKS:
+                _, _, size, first, rest = unpack(index, nid * erofs.SLOT)
+                yield path, Digest((b"blake3:" + first + rest).decode("ascii")), size
+
     def sample_blobs(self, count: int) -> set[Digest]:
         """Return up to so many blobs from all over the index.
 

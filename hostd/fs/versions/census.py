@@ -88,10 +88,7 @@ class Census:
         return not self._has(file[1])
 
     def _of_index(self, image: ImageId) -> Iterator[_File]:
-        index = self._images.open_index(image)
-        for path, nid in index.walk():
-            if (name := index.digest(nid)) is not None:
-                yield path, name, index.stat(nid).size
+        return self._images.open_index(image).paths_with_blobs()
 
 
 def _of_patch(layer: Node) -> Iterator[_File]:
