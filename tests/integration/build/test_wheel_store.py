@@ -9,6 +9,7 @@ import pytest
 import hostd
 from hostd.config import BuildConfig
 from hostd.runner.wheel_step import HASHES, SETTLED_S
+from hostd.store.mentions import WHEEL_KEYS
 from tests.integration.build.wheel_index import SITE, wheel
 from tests.integration.build.wheel_lab import WITHOUT, Lab, open_lab
 from tests.integration.build.workshop import open_workshop
@@ -33,6 +34,32 @@ async def test_a_wheel_that_was_seen_is_only_added_and_the_files_are_pips(lab):
     said = await lab.compare(new_parent("a").pip_install("tool[more]"))
     assert "wheels from the store: 3; new: 0, compiled: 0" in said
     assert lab.downloads == []
+
+
+async def test_only_requirements_that_no_marker_selects_are_left_out(lab):
+    markers = {
+        "unasked": 'extra == "docs"',
+        "either": 'python_version > "3" or extra == "docs"',
+        "negated": 'extra != "docs"',
+    }
+    lines = [f"Requires-Dist: {name} ; {marker}\n" for name, marker in markers.items()]
+    metadata = "".join(["Provides-Extra: docs\n", *lines])
+    lab.packages.update([wheel("marked", "1", {"marked.py": ""}, metadata=metadata)])
+    lab.packages.update(wheel(name, "1", {f"{name}.py": ""}) for name in markers)
+    assert "wheels from the store: 3;" in await lab.compare(SLIM.pip_install("marked"))
+    assert "wheels from the store: 4;" in await lab.compare(SLIM.pip_install("marked[docs]"))
+
+
+async def test_wheels_that_were_used_today_are_not_recorded_again(lab):
+    async def records():
+        rows = await lab.workshop.store.images.layers()
+        return {row for row in rows if row[0].startswith(WHEEL_KEYS)}
+
+    await lab.build(new_parent("first").pip_install("tool[more]"))
+    before = await records()
+    await lab.build(new_parent("second").pip_install("tool[more]"))
+    assert before
+    assert await records() == before
 
 
 @pytest.mark.long

@@ -9,6 +9,7 @@ import pytest
 from blake3 import blake3
 
 from hostd.fs import CAS, ImageStore, IndexReader, Tree
+from hostd.fs.erofs import write_index
 from hostd.fs.ownership import Owner
 from hostd.fs.reclaim.image_parts import difference
 from hostd.fs.reclaim.inventory import Inventory
@@ -126,6 +127,18 @@ def test_files_that_steps_replace_in_turn_cost_one_index_each(images, large):
         image = step(images, image, {b"/site/large/d0/f%d.py" % (number % 2): line(str(number))})
         indexes.add(index_of(images, image))
     assert len(indexes) == 2
+
+
+def test_the_next_environment_is_compared_with_the_last_one_in_memory(images, large, monkeypatch):
+    extender, torch = Extender(images), changed(images.tree(large), package("torch", 6_000))
+    first = extender.save(torch, CONFIG, large).image
+    read, tree = [], images.tree
+    monkeypatch.setattr(images, "tree", lambda image: read.append(image) or tree(image))
+    more = changed(torch, package("six", 10))
+    second = extender.save(more, CONFIG, large)
+    assert second.origin == first
+    assert first not in read
+    assert write_index(tree(second.image)) == write_index(more)
 
 
 def test_an_environment_that_is_installed_again_extends_the_earlier_one(images, large):
