@@ -66,7 +66,7 @@ def main() -> None:
     parser.add_argument("--oci", default="auto", help="runc, crun or a path")
     parser.add_argument("--docker", action="store_true")
     options = parser.parse_args()
-    times, forked, bare, peer = [], [], [], None
+    times, forked, bare, floors, peer = [], [], [], [], None
     inputs = list(range(options.containers))
     with daemon(**{"runtime.oci": options.oci, "runtime.template_idle_s": 0}) as process:
         for _ in range(options.rounds):
@@ -74,6 +74,7 @@ def main() -> None:
                 once.remote(0)  # The first start on an image checks and traces it.
                 wait_quiet(process.client())
                 bare.append(timed(lambda: bare_pythons(options.containers)))
+                floors.append(floor_s(options.oci, options.containers))
                 times.append(answered_s(once, inputs))
                 wait_quiet(process.client())
                 forked.append(answered_s(once.with_options(env={MEMORY_SNAPSHOT: "1"}), inputs))
@@ -84,7 +85,7 @@ def main() -> None:
                 peer = engine and timed(
                     lambda: engine.run_many(options.containers, "python3", "-c", "pass")
                 )
-    contained, bare_s = floor_s(options.oci, options.containers), statistics.median(bare)
+    contained, bare_s = statistics.median(floors), statistics.median(bare)
     answered = summary(times, unit="s")
     report(
         "fanout_100",
@@ -93,12 +94,14 @@ def main() -> None:
             "containers": options.containers,
             "all_answered": answered,
             "bare_pythons_s": round(bare_s, 3),
-            "answered_vs_bare_pythons": ratio(answered["median_s"], bare_s),
-            "with_memory_snapshot_vs_bare_pythons": ratio(statistics.median(forked), bare_s),
+            "answered_vs_contained_pythons": ratio(answered["median_s"], contained),
+            "with_memory_snapshot_vs_contained_pythons": ratio(
+                statistics.median(forked), contained
+            ),
             "contained_pythons_vs_bare_pythons": ratio(contained, bare_s),
             "docker_run_s": round(peer, 3) if peer else None,
             "answered_vs_docker_run": ratio(answered["median_s"], peer) if peer else None,
-            "bars": {"answered_vs_bare_pythons": "<= 2.2"},
+            "bars": {"answered_vs_contained_pythons": "<= 1.4"},
         },
     )
 

@@ -139,13 +139,6 @@ def stored_mb(lab: Lab) -> float:
     return sum({path.name: path.stat().st_size for path in paths}.values()) / 1e6
 
 
-def largest_index(lab: Lab) -> dict[str, float]:
-    """Describe the largest index on the first host. Every new image stores a whole one."""
-    manifests = (json.loads(path.read_text()) for path in lab.hosts[0].data_dir.glob("images/im-*"))
-    largest = max(manifests, key=lambda manifest: manifest["index_bytes"])
-    return {"index_mb": largest["index_bytes"] / 1e6, "index_blobs": largest["blobs"]}
-
-
 def received_mb(lab: Lab, number: int) -> float:
     """Return what a host has received through its network interface."""
     command = [*lab.hosts[number - 1].prefix, "cat", "/proc/net/dev"]
@@ -197,8 +190,9 @@ def environments(laptop: Laptop, given: argparse.Namespace, part: str) -> Rows:
         pip = (sys.executable, "-m", "pip", "--python", top / "venv")
         pip_s = 0.0 if part == "uv-project" else laptop.run(*pip, "install", "--dry-run", *packages)
         plain_s = statistics.median(laptop.job(host, "true") for _ in range(3))
+        before_mb = received_mb(lab, host)
         row = build(packages, host)
-        row |= largest_index(lab)
+        row["received_mb"] = received_mb(lab, host) - before_mb
         row |= {"plain_submit_s": plain_s, "vs_plain_submit": ratio(row["s"], plain_s)}
         return {**row, "pip_resolves_s": pip_s} if pip_s else row
 

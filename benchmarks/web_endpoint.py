@@ -1,4 +1,4 @@
-"""Requests to an ASGI app: through hostd's port and a container, and to the same app under uvicorn.
+"""Requests to an ASGI app: as a private endpoint with a bearer token, and under uvicorn.
 
 Needs root, and uvicorn (pip install uvicorn). Prints one JSON line: requests/s with 1 and 16 clients on kept
 connections, p50 in ms with 1, and what hostd adds to it. uvicorn runs in a process of its own on this host.
@@ -29,6 +29,8 @@ from tests.daemon_process import DaemonProcess, shared_data_dir
 COUNT = int(sys.argv[1]) if len(sys.argv) > 1 else 500
 ROUNDS = 9
 """The ways take turns; each is shown by its round with the median rate."""
+HEADERS: dict[str, str] = {}
+"""Every way gets the same ones."""
 MODULE = """
 import hostd
 
@@ -44,7 +46,7 @@ async def site(scope, receive, send):
 
 @app.function(min_containers=1, max_containers=1)
 @hostd.concurrent(max_inputs=100)
-@hostd.asgi_app(requires_proxy_auth=False)
+@hostd.asgi_app()
 def serve():
     return site
 """
@@ -76,7 +78,7 @@ async def load(url: str, clients: int, count: int) -> tuple[float, float]:
     """Requests per second, and the median in ms."""
     times: list[float] = []
     connector = aiohttp.TCPConnector(limit=clients)
-    async with aiohttp.ClientSession(connector=connector) as session:
+    async with aiohttp.ClientSession(connector=connector, headers=HEADERS) as session:
 
         async def client() -> None:
             for _ in range(count // clients):
@@ -133,6 +135,8 @@ def main() -> None:
             shared_data_dir(), **{"web.listen": f"127.0.0.1:{free_port()}"}
         ) as daemon:
             os.environ["HOSTD_SOCKET"] = str(daemon.socket)
+            token = daemon.client().request("POST", "/api/v1/proxy-tokens", {})
+            HEADERS["Authorization"] = f"Bearer {token['id']}.{token['secret']}"
             environ = {**os.environ, "PYTHONPATH": sys.path[1]}
             with (
                 subprocess.Popen(command, cwd=directory, env=environ) as uvicorn,
