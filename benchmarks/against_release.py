@@ -82,6 +82,8 @@ def prepare(tree: Path, commit: str) -> None:
 
 def commit_of_checkout() -> str:
     """Return a commit with this checkout's tracked files, including their uncommitted changes."""
+    # Without this, a file that was only touched makes the next command fail.
+    subprocess.run(["git", "update-index", "-q", "--refresh"], cwd=ROOT, check=False)
     stash = subprocess.check_output(["git", "stash", "create"], cwd=ROOT, text=True)
     return stash.strip() or "HEAD"
 
