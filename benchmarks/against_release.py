@@ -74,6 +74,15 @@ def prepare(tree: Path, commit: str) -> None:
     subprocess.run([python_for(tree), "-m", "compileall", "-q", tree / "hostd"], check=True)
     for program in IN_TURNS:
         shutil.copy(ROOT / f"benchmarks/{program}.py", tree / "benchmarks")
+    # A release's Python has its libraries, but not its commands.
+    script = f"#!{python_for(tree)}\nfrom hostd.cli import main\nraise SystemExit(main())\n"
+    (tree / "hostctl").write_text(script)
+    (tree / "hostctl").chmod(0o755)
+    loop, installed = (
+        tree / "benchmarks/feedback_loop.py",
+        'Path(sys.executable).with_name("hostctl")',
+    )
+    loop.write_text(loop.read_text().replace(installed, 'ROOT / "hostctl"'))
     _, image = copy_base_image(tree / "base")
     (tree / "base/id").write_text(image)
     with (tree / "tests/base_image.py").open("a") as module:
