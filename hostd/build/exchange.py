@@ -30,7 +30,7 @@ from hostd.build import oci, tar
 from hostd.build.archives.assembler import Assembler
 from hostd.build.http import HTTPClient
 from hostd.build.importing import Imported, read_images
-from hostd.build.layering import changes
+from hostd.build.layering import changes, has_lost_content
 from hostd.build.layers import Layers
 from hostd.build.ownership import Claim, record_claim
 from hostd.build.packing import Sum, compressed, pack
@@ -242,22 +242,31 @@ class Exchange:
     # --- layers -----------------------------------------------------------------------------------
 
     async def _split(self, row: ImageRow) -> list[_Part]:
-        """The image as what each image that it was made from added to the one below."""
+        """The image as what each image that it was made from added to the one below.
+
+        A step whose files a later one has deleted or replaced gets no layer of its own, because
+        they may be secret. Only the base stays as it is, so that images can share its layer.
+        """
         await self._fs.have_index(row.id)
         parts: list[_Part] = []
         below, tree = None, with_links(Tree())
-        for image in [*await self._ancestors(row.id), row.id]:
-            above = await self._layers.linked_tree(image)
+        final, line = await self._layers.linked_tree(row.id), await self._layers.ancestors(row.id)
+        for image in [*await self._readable(line[-LAYERS_MAX + 1 :], row.id), row.id]:
+            above = final if image == row.id else await self._layers.linked_tree(image)
             part = await asyncio.to_thread(changes, tree, above) if below else above
             if part is not None:
+                is_step = image not in (row.id, *line[:1])
+                root = part.tree.root
+                if is_step and await asyncio.to_thread(has_lost_content, root, final.tree.root):
+                    continue
                 parts.append(_Part(below, image, part))
             below, tree = image, above
         return parts
 
-    async def _ancestors(self, image: ImageId) -> list[ImageId]:
-        """Those that can be had whole, the lowest first; what the others did is in the next one."""
+    async def _readable(self, ancestors: Sequence[ImageId], image: ImageId) -> list[ImageId]:
+        """Those ancestors of an image that can be had whole; the next has what the others did."""
         found, known = [], await self._blobs_of(image, ())
-        for ancestor in (await self._layers.ancestors(image))[-LAYERS_MAX + 1 :]:
+        for ancestor in ancestors:
             with contextlib.suppress(BlobError, HolderAwayError, NotFoundError):
                 blobs = await self._blobs_of(ancestor, known)
                 await self._fs.reader.check(blobs)

@@ -19,6 +19,18 @@ def changes(below: LinkedTree, above: LinkedTree) -> LinkedTree | None:
     return None if root is None else LinkedTree(Tree(root), above.links)
 
 
+def has_lost_content(layer: Node, final: Node | None) -> bool:
+    """Return whether a layer holds a name or content that the finished image lacks in its place."""
+    if layer.is_whiteout:
+        return False
+    if final is None or layer.is_dir != final.is_dir:
+        return True
+    if layer.is_dir:
+        children = layer.children.items()
+        return any(has_lost_content(child, final.children.get(name)) for name, child in children)
+    return (layer.target, layer.digest, layer.inline) != (final.target, final.digest, final.inline)
+
+
 def _changed(below: Node, above: Node, old: _Links, new: _Links) -> Node | None:
     """The directory with what is different in it; None: nothing is."""
     children: dict[bytes, Node] = {}

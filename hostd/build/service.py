@@ -424,7 +424,10 @@ class Builder:
         running = (build for build in self._running.values() if build.id == build_id)
         found = next(running, None) or self._finished.get(build_id)
         if found is None:
-            raise NotFoundError(f"build {build_id} is not known (any more)")
+            raise NotFoundError(
+                f"build {build_id} is not known (any more)",
+                hint=f"for an earlier build, hostctl explain {build_id} shows its last output",
+            )
         return found
 
     async def _run(self, build: Build) -> None:

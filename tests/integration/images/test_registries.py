@@ -248,6 +248,20 @@ def test_export_holds_nothing_of_an_image_that_was_made_in_the_same_words(daemon
     assert b"code of theirs" not in (tmp_path / "mine.tar").read_bytes()
 
 
+@pytest.mark.parametrize("ending", ["rm /token", "echo other > /token", "rm -r /d"])
+def test_an_export_lacks_what_a_later_step_has_deleted(daemon, files, tmp_path, ending):
+    hostctl(daemon, "image", "import", str(files), "--name", "steps")
+    (tmp_path / "c").mkdir()
+    (tmp_path / "c/token").write_text("the secret token")
+    shutil.copy(shutil.which("rm"), tmp_path / "c")
+    place = "/d/token" if "/d" in ending else "/token"
+    text = f"FROM steps\nCOPY rm /bin/\nCOPY token {place}\nRUN echo kept > /b\nRUN {ending}\n"
+    hostctl(daemon, "image", "export", build(daemon, tmp_path / "c", text), str(tmp_path / "x.tar"))
+    assert b"the secret token" not in (tmp_path / "x.tar").read_bytes()
+    image = hostctl(daemon, "image", "import", str(tmp_path / "x.tar")).split()[0]
+    assert hostctl(daemon, "shell", image, "-c", "cat /b").split() == ["kept"]
+
+
 def test_push_after_a_change_sends_the_steps_from_there_on(
     daemon, registry, files, logged_in, tmp_path
 ):
