@@ -57,10 +57,19 @@ def test_a_filling_disk_warns_the_owner_and_holds_new_jobs(lab):
     large = ended(lab, "head -c 60m /dev/urandom >model")
     assert "is filling" not in lab.ctl("events")
     filler = host.data_dir / "filler"
-    with filler.open("wb") as file:  # The reserve is a twentieth of the disk.
+
+    def fill():
+        """Take all that is free, also what the ended job's layer gives back meanwhile."""
         usage = shutil.disk_usage(host.data_dir)
-        file.write(bytes(usage.free - usage.total // 20 - MIB // 2))
+        reserve = usage.total // 20
+        with filler.open("ab") as file:
+            file.write(bytes(max(usage.free - reserve - MIB // 2, 0)))
+        return lab.api("GET", "/hosts")["items"][0]["usage"]["disk_free_bytes"] < reserve + MIB
+
+    fill()
     wait_for("the warning", lambda: "in jobs' files and logs" in lab.ctl("events"))
+    # The warning comes before the disk is full, so it does not show that the leader knows that.
+    wait_for("the report of a full disk", fill)
     waiting = lab.job(1, "true").strip()
     wait_for("the reason", lambda: "disk" in lab.api("GET", f"/jobs/{waiting}")["reason"])
     assert "model" in lab.ctl("job", "get", large, "--list")
