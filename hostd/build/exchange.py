@@ -264,7 +264,7 @@ class Exchange:
         return parts
 
     async def _readable(self, ancestors: Sequence[ImageId], image: ImageId) -> list[ImageId]:
-        """Those ancestors of an image that can be had whole; the next has what the others did."""
+        """Return the ancestors whose files can all be read. The others get no layer."""
         found, known = [], await self._blobs_of(image, ())
         for ancestor in ancestors:
             with contextlib.suppress(BlobError, HolderAwayError, NotFoundError):

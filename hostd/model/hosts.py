@@ -295,7 +295,7 @@ class HostInfo(Reply, frozen=True, kw_only=True):
     why_unreachable: str = ""
     """Of a rented machine that is not connected: what the leader's SSH connection has met."""
     bucket_problem: str = ""
-    """Of a guest: why its last read of the lab's bucket has failed."""
+    """Why this guest's last read of the lab's bucket has failed."""
 
 
 class HostChange(Record, frozen=True, kw_only=True):
@@ -377,7 +377,7 @@ class HostAddition(Record, frozen=True, kw_only=True):
     target: Annotated[str, Meta(min_length=1, max_length=255)]
     """``user@machine`` or ``user@machine:port``."""
     password: str | None = None
-    """Of the user; None: the SSH keys of the lab and of the leader's root."""
+    """The user's password. Without one, the SSH keys of the lab and the leader's root are tried."""
     host_key: Annotated[str, Meta(pattern=r"^SHA256:[A-Za-z0-9+/]{43}$")] | None = None
     """Fingerprint of the machine, when its key is not in known_hosts."""
     role: Literal["member", "worker", "guest"] = "member"

@@ -13,7 +13,7 @@ from hostd.model.projects import ProjectReport
 
 _MAKEFILE: Final = re.compile(r"(?i)(^|/)(gnu)?makefile$|\.(mk|ninja)$")
 _LOST_ITS_WORK: Final = re.compile(r"the build has changed |--setup has not replaced ")
-"""Those releases gave these warnings. They gave none for a file below ``build/``."""
+"""The warnings with which a step of 0.7.0 said that it had lost its work, unless in ``build/``."""
 
 
 class StoredReport(ProjectReport, frozen=True, kw_only=True):
